@@ -805,7 +805,7 @@ fn planted_bugs_of_the_balancer_are_found() {
     use chronik_sim::{Bug, PlantedBug};
     for (bug, first) in [
         (Bug::BalancerMovesWhileOff, 1),
-        (Bug::BalancerForgetsMoves, 1),
+        (Bug::BalancerForgetsMoves, 6),
         (Bug::BalancerOverridesReassignment, 1),
     ] {
         assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {

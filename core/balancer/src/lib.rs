@@ -30,7 +30,7 @@ use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_shard::message::Request as ShardRequest;
 use chronik_net_codec::messages::UpdateFeaturesRequest;
 use chronik_net_codec::tags;
-use chronik_wal_format::types::NodeId;
+use chronik_wal_format::types::{NodeId, PeerId};
 
 use self::meter::{Meter, SAMPLES};
 use self::model::Model;
@@ -69,6 +69,9 @@ pub struct Balancer {
     /// The hints that were last sent, and when.
     sent_hints: (PlacementHints, u64),
     paused: Option<String>,
+    logged_problems: Vec<String>,
+    /// The newest replica when no reassignment of an operator was running.
+    settled_peer: Option<PeerId>,
 }
 
 impl Balancer {
@@ -117,6 +120,7 @@ impl Balancer {
                     self.queue_expires_ms = now_ms + COMMAND_LEASE_MS;
                 }
             }
+            Request::Stop => self.moves.stop(),
             _ => {}
         }
     }
@@ -148,7 +152,9 @@ impl Balancer {
             return;
         }
         (self.samples_since_plan, self.is_plan_requested, self.plan_count) = (0, false, self.plan_count + 1);
-        let plan = Model::new(snapshot, &self.meter, &self.nodes, &self.moves, now_ms).plan(self.plan_count);
+        let mut model = Model::new(snapshot, &self.meter, &self.nodes, &self.moves, now_ms);
+        model.protect_reassigned(&mut self.settled_peer);
+        let plan = model.plan(self.plan_count);
         let (first_reason, queued) =
             (plan.steps.first().map(|step| step.shown.reason), self.moves.most_important_queued());
         // A burst stays in the averages for one window.
@@ -171,10 +177,11 @@ impl Balancer {
                 .summary
                 .problems
                 .iter()
-                .filter(|one| config.is_enabled && !self.plan.summary.problems.contains(one))
+                .filter(|one| config.is_enabled && !self.logged_problems.contains(one))
             {
                 tracing::warn!("the balancer cannot meet a goal: {problem}");
             }
+            self.logged_problems = if config.is_enabled { plan.summary.problems.clone() } else { Vec::new() };
             self.plan = plan;
         }
     }

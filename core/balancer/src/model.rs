@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_core_balancer_plan::{Cluster, Mobility, Node, NodeState, Partition};
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::snapshot::{PartitionView, Snapshot, TopicView};
-use chronik_wal_format::types::NodeId;
+use chronik_wal_format::types::{NodeId, PeerId};
 
 use crate::meter::Meter;
 use crate::moves::Moves;
@@ -82,6 +82,28 @@ impl<'a> Model<'a> {
         model
     }
 
+    /// An operator's tool may verify a whole batch of reassignments when the last one ends. Until then, the partitions
+    /// that have got replicas after `settled_peer` stay where they are.
+    pub(crate) fn protect_reassigned(&mut self, settled_peer: &mut Option<PeerId>) {
+        let views = || {
+            self.names
+                .iter()
+                .map(|(topic, index)| (PartitionKey(topic.id, *index), &topic.partitions[*index as usize]))
+        };
+        let newest = |view: &PartitionView| view.replicas.iter().map(|replica| replica.peer).max();
+        if settled_peer.is_none()
+            || views()
+                .all(|(key, view)| !view.is_reassigning() || self.snapshot.balancer.marks.contains_key(&key))
+        {
+            *settled_peer = views().filter_map(|(_, view)| newest(view)).max();
+        }
+        for (partition, (_, view)) in self.cluster.partitions.iter_mut().zip(views()) {
+            if partition.mobility == Mobility::Free && newest(view) > *settled_peer {
+                partition.mobility = Mobility::Urgent;
+            }
+        }
+    }
+
     fn position(&self, node: NodeId) -> usize {
         self.ids.partition_point(|id| *id < node)
     }
@@ -112,14 +134,16 @@ impl<'a> Model<'a> {
     }
 }
 
+pub(crate) fn has_quorum(snapshot: &Snapshot, view: &PartitionView) -> bool {
+    view.in_sync.iter().filter(|node| !snapshot.fenced.contains(node)).count() > view.replicas.len() / 2
+}
+
 /// Returns the goals for which the state of its replicas lets a partition move.
 pub(crate) fn mobility(
     snapshot: &Snapshot,
     view: &PartitionView,
     state: impl Fn(NodeId) -> NodeState,
 ) -> Mobility {
-    let has_quorum =
-        view.in_sync.iter().filter(|node| !snapshot.fenced.contains(node)).count() > view.replicas.len() / 2;
     // A node that is still in sync is cut off only from the active controller.
     let is_left_alone = |node| {
         if state(node) == NodeState::Dead {
@@ -128,7 +152,7 @@ pub(crate) fn mobility(
             snapshot.draining.contains(&node)
         }
     };
-    if view.is_reassigning() || !has_quorum || view.nodes().any(is_left_alone) {
+    if view.is_reassigning() || !has_quorum(snapshot, view) || view.nodes().any(is_left_alone) {
         return Mobility::Pinned;
     }
     if view.nodes().all(|node| state(node) == NodeState::Healthy && view.in_sync.contains(&node)) {

@@ -110,6 +110,11 @@ impl Moves {
         self.queue = Vec::new();
     }
 
+    pub(crate) fn stop(&mut self) {
+        self.drop_queue();
+        self.running.values_mut().for_each(|one| one.cancellation = Some(TURNED_OFF));
+    }
+
     pub(crate) fn most_important_queued(&self) -> Option<Reason> {
         self.queue.first().map(|step| step.shown.reason)
     }
@@ -183,11 +188,10 @@ impl Moves {
             else {
                 continue;
             };
-            if mark.is_active(&view.adding, &view.removing)
-                && self.running.get(&key).is_none_or(|one| {
-                    one.plan == 0 && one.step.shown.bytes == 0 && one.cancellation.is_none()
-                })
-            {
+            // The size is unknown until the first reports.
+            let lacks_size =
+                |one: &Running| one.plan == 0 && one.step.shown.bytes == 0 && one.cancellation.is_none();
+            if mark.is_active(&view.adding, &view.removing) && self.running.get(&key).is_none_or(lacks_size) {
                 let reason = Reason::ALL.get(usize::from(mark.reason)).copied().unwrap_or(Reason::Load);
                 let nodes = [mark.from.iter().map(|node| node.0).collect(), target(view)];
                 let shown = PartitionMove::new(
@@ -349,9 +353,16 @@ impl Running {
             self.deadline_ms = now_ms + STEP_TIMEOUT_MS;
             // Once a new replica is in sync, the old one may already be leaving.
             let mut lagging = self.step.added().filter(|node| !view.in_sync.contains(node));
-            if let Some(outcome) = lagging
-                .find_map(|node| cancellation(snapshot, nodes, shown, node, mark.is_by_command, now_ms))
-            {
+            if let Some(outcome) = lagging.find_map(|node| {
+                cancellation(
+                    snapshot,
+                    nodes,
+                    shown,
+                    node,
+                    mark.is_by_command && self.cancellation != Some(TURNED_OFF),
+                    now_ms,
+                )
+            }) {
                 self.cancellation = Some(outcome);
                 change.cancels.push(key);
             }

@@ -1,11 +1,13 @@
 //! Runs the planner, and turns its result into steps, messages for the operator, and hints for new partitions. Pure.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use chronik_core_balancer_plan::status::{NodeLoad, PartitionMove, Proposal};
-use chronik_core_balancer_plan::{LOAD_MIN, Move, NodeState, Plan, Reason, plan};
+use chronik_core_balancer_plan::{LOAD_MIN, Mobility, Move, NodeState, Plan, Reason, plan};
 use chronik_core_config::balancer::matches_topic;
 use chronik_core_metadata::balancer::{PartitionKey, PlacementHints};
 
-use crate::model::Model;
+use crate::model::{Model, has_quorum};
 use crate::moves::Step;
 
 /// Number of moves in a summary.
@@ -80,19 +82,47 @@ impl Model<'_> {
         (0..self.ids.len()).filter(|node| !self.snapshot.fenced.contains(&self.ids[*node])).map(row).collect()
     }
 
+    /// Returns why replicas stay on a dead node, each cause with its first partitions.
+    fn stranded(&self, plan: &Plan, node: usize) -> BTreeMap<&'static str, Vec<String>> {
+        let moved = BTreeSet::from_iter(
+            plan.moves.iter().filter(|one| !one.replicas.contains(&node)).map(|one| one.partition),
+        );
+        let mut causes = BTreeMap::<_, Vec<_>>::new();
+        for (at, partition) in self
+            .cluster
+            .partitions
+            .iter()
+            .enumerate()
+            .filter(|(at, one)| one.replicas.contains(&node) && !moved.contains(at))
+        {
+            let (topic, index) = self.names[at];
+            let cause = match &topic.partitions[index as usize] {
+                view if !has_quorum(self.snapshot, view) => "no majority is left, so the node must return",
+                _ if self.snapshot.balancer.config.excludes(&topic.name) => "the topic is excluded",
+                view if view.in_sync.contains(&self.ids[node]) => "other nodes still reach it",
+                _ if partition.mobility == Mobility::Pinned => "a reassignment or a drain comes first",
+                _ => "no other healthy node has space, so add one",
+            };
+            let names = causes.entry(cause).or_default();
+            names.extend((names.len() < 5).then(|| format!("{}-{index}", topic.name)));
+        }
+        causes
+    }
+
+    /// The texts become health conditions, and so must name no topic.
     fn problems(&self, plan: &Plan) -> Vec<String> {
         let percent = self.snapshot.balancer.config.disk_percent;
         let text = |&(reason, node): &(Reason, usize)| match (reason, self.ids[node]) {
             (Reason::DeadNode, id) => format!(
-                "some replicas of node {id} cannot be rebuilt; each needs another healthy node with space, a majority in sync, \
-                 and a topic that is not excluded"
+                "replicas of node {id} cannot be rebuilt: {}",
+                Vec::from_iter(self.stranded(plan, node).into_keys()).join("; ")
             ),
             (Reason::RackSpread, id) => format!(
                 "replicas on node {id} share their rack, and the other racks lack the space; add disks there"
             ),
             (_, id) => format!(
                 "the disk of node {id} is, or will soon be, more than {percent} % full, and too few of its replicas can move; \
-                 add a node or lower the retention"
+                 remove other files from it, lower the retention, or add a node"
             ),
         };
         plan.unmet.iter().map(text).collect()
@@ -150,6 +180,13 @@ impl Model<'_> {
                 }
                 _ => continue,
             });
+        }
+        for (_, node) in plan.unmet.iter().filter(|(reason, _)| *reason == Reason::DeadNode) {
+            notes.extend(
+                self.stranded(plan, *node)
+                    .into_iter()
+                    .map(|(cause, names)| format!("not rebuilt, for example {}: {cause}", names.join(", "))),
+            );
         }
         let unused = config
             .exclusions()

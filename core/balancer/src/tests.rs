@@ -43,16 +43,7 @@ impl Fixture {
             completes_copies: true,
             assignment_count: 0,
         };
-        for node in (1..=nodes).map(NodeId) {
-            fixture.apply(&Command::RegisterBroker {
-                node,
-                directory: Uuid::nil(),
-                incarnation: Uuid::nil(),
-                rack: None,
-                listeners: BTreeMap::new(),
-                raft: None,
-            });
-        }
+        (1..=nodes).for_each(|node| fixture.register(node, Uuid::nil()));
         let replicas = |group: u64| {
             (1..=3)
                 .map(|node| Replica { node: NodeId(node), peer: PeerId(10 * group + node as u64) })
@@ -71,6 +62,17 @@ impl Fixture {
         });
         fixture.set("enable", "true");
         fixture
+    }
+
+    fn register(&mut self, node: i32, directory: Uuid) {
+        self.apply(&Command::RegisterBroker {
+            node: NodeId(node),
+            directory,
+            incarnation: directory,
+            rack: None,
+            listeners: BTreeMap::new(),
+            raft: None,
+        });
     }
 
     fn apply(&mut self, command: &Command) {
@@ -220,6 +222,8 @@ fn a_new_controller_keeps_the_limit_and_turning_it_off_cancels_the_copies() {
     fixture.completes_copies = false;
     assert_eq!((fixture.run(299), fixture.run(100)), (0, 2));
     fixture.balancer = Balancer::new(1_000);
+    // The new node loses its disk.
+    fixture.register(4, Uuid::max());
     assert_eq!((fixture.run(400), fixture.status().running.len()), (0, 2));
     fixture.set("enable", "false");
     assert_eq!((fixture.run(1), fixture.replicas_on(4)), (2, 0));
@@ -235,6 +239,20 @@ fn a_new_controller_keeps_the_limit_and_turning_it_off_cancels_the_copies() {
 }
 
 #[test]
+fn the_plan_of_a_command_runs_while_it_is_off_and_can_be_stopped() {
+    let mut fixture = Fixture::new(5);
+    fixture.set("enable", "false");
+    fixture.completes_copies = false;
+    fixture.run(30);
+    fixture.balancer.request(Request::Execute(fixture.status().plan.number), fixture.now_ms);
+    fixture.run(30);
+    assert!(fixture.replicas_on(4) + fixture.replicas_on(5) > 0);
+    fixture.balancer.request(Request::Stop, fixture.now_ms);
+    fixture.run(30);
+    assert_eq!(fixture.replicas_on(4) + fixture.replicas_on(5), 0);
+}
+
+#[test]
 fn an_impossible_goal_is_reported() {
     let mut fixture = Fixture::new(3);
     fixture.set("dead.node.ms", "1000");
@@ -242,6 +260,6 @@ fn an_impossible_goal_is_reported() {
     fixture.second_report = |report| Ok(NodeReport { used_bytes: 9e8, ..report });
     assert_eq!(fixture.run(300), 0);
     assert!(
-        matches!(&fixture.status().plan.problems[..], [dead, disk] if dead.contains("node 3") && disk.contains("disk of node 2"))
+        matches!(&fixture.status().plan.problems[..], [dead, disk] if dead.contains("add one") && disk.contains("disk of node 2"))
     );
 }

@@ -46,7 +46,11 @@ impl Mark {
     /// Returns whether the move is still in progress, given the replicas that its partition adds and removes.
     #[must_use]
     pub fn is_active(&self, adding: &[Replica], removing: &[Replica]) -> bool {
-        adding.iter().any(|replica| replica.peer == self.peer && !removing.contains(replica))
+        // The new replica gets a higher peer id if it loses its disk.
+        let is_new = |one: &Replica| {
+            one.peer >= self.peer && !self.from.contains(&one.node) && !removing.contains(one)
+        };
+        adding.iter().any(is_new) && removing.iter().any(|one| self.from.contains(&one.node))
     }
 
     /// Returns the command that sets or clears the mark.

@@ -85,7 +85,8 @@ impl Layout<'_> {
             self.used_bytes[node] - self.cluster.nodes[node].capacity_bytes * Reason::Load.disk_limit(limit);
         let (mut hosted, mut freed, mut sorted_for) = (self.hosted(node), 0.0, f64::INFINITY);
         // Together, the smallest replicas would free next to nothing.
-        let space_min = wanted / (20 * hosted.len()) as f64;
+        let space_min = wanted.min(hosted.iter().map(|(index, _)| partitions[*index].space()).sum())
+            / (20 * hosted.len()) as f64;
         hosted.retain(|(index, _)| partitions[*index].space() > space_min);
         while freed < wanted {
             if wanted - freed < sorted_for * 0.75 {

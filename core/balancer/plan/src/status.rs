@@ -13,6 +13,8 @@ pub enum Request {
     PlanAfter(u64),
     /// Carry out the plan with this number, for as long as the request is repeated.
     Execute(u64),
+    /// Cancel the copies of a command.
+    Stop,
 }
 
 /// The state of the balancer.
@@ -170,6 +172,9 @@ impl Status {
                 format!("; {} move(s) are running, and {remaining} remain in all", self.running.len())
             }
             (_, 0, _) if self.plan.number == 0 => String::new(),
+            (_, 0, _) if !self.plan.problems.is_empty() => {
+                format!(", and no move helps: {}", self.plan.problems[0])
+            }
             (_, 0, _) => ", and has nothing to move".to_owned(),
             (_, count, _) if self.enabled => format!("; if the imbalance lasts, {count} move(s) will {gain}"),
             (_, count, _) => format!("; {count} move(s) would {gain} (cluster rebalance --by load)"),

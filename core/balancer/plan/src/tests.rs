@@ -103,6 +103,9 @@ fn a_disk_is_relieved_before_it_fills_and_gets_nothing_back() {
     assert_eq!(moved(&mut filling, Reason::DiskSpace), [1]);
     filling.partitions[2].growth_bytes = 300.0 * MB;
     assert_eq!(moved(&mut filling, Reason::DiskSpace), [2]);
+    let mut with_other_files = cluster(&[1, 1], &[(&[0], 0, 1)]);
+    with_other_files.nodes[0].used_bytes = 950.0 * MB;
+    assert_eq!(moved(&mut with_other_files, Reason::DiskSpace), [0]);
     let plan = rebalance(&mut cluster(&[1, 1], &[(&[0], 9, 450), (&[0], 9, 400), (&[1], 0, 790)]));
     assert_eq!((plan.moves, plan.unmet), (vec![], vec![(Reason::DiskSpace, 0)]));
 }

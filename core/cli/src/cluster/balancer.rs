@@ -1,9 +1,11 @@
 //! `cluster balancer` and `cluster rebalance --by load`. The active controller plans and moves, and these commands show
 //! what it does. Its plan starts no further move once the command has ended.
 
+use std::io::Write;
 use std::time::Duration;
 
 use chronik_core_balancer_plan::status::{NodeLoad, PartitionMove, Proposal, Request, Status};
+use chronik_core_config::cli::ClusterArgs;
 use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::{Client, Deadline};
 use chronik_net_client::error::error_text;
@@ -23,7 +25,7 @@ use super::{Failure, Outcome, table};
 
 const BROKER_RESOURCE: i8 = 4;
 /// Time within which a new active controller starts its balancer.
-const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(15);
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connection to the active controller.
 struct Controller<'a> {
@@ -70,9 +72,12 @@ impl<'a> Controller<'a> {
                 return Ok(status);
             }
             if !deadline.wait_for_next_poll() {
-                return Err(Failure::Refused(
-                    "the active controller is unreachable, or runs a version without the balancer".into(),
-                ));
+                return Err(Failure::Refused(match self.address {
+                    None => "there is no active controller; start a majority of the nodes".into(),
+                    Some(_) => {
+                        "the active controller is unreachable, or runs a version without the balancer".into()
+                    }
+                }));
             }
             *self = Self::of(&View::read(&mut Client::new(self.access))?, self.access);
         }
@@ -95,8 +100,7 @@ impl<'a> Controller<'a> {
             }
             if !deadline.wait_for_next_poll() {
                 return Err(Failure::NotInTime(format!(
-                    "timed out (--timeout), run the command again to continue; the balancer is {}",
-                    status.summary()
+                    "timed out (--timeout), run the command again; {printed}"
                 )));
             }
         }
@@ -108,7 +112,9 @@ pub(super) fn with_summary(mut outcome: Outcome, view: &View, access: &Connectio
     if !view.is_denied
         && let Ok(Some(status)) = Controller::of(view, access).try_send(None)
     {
-        if status.enabled || status.plan.move_count + status.progress.remaining > 0 {
+        if status.enabled
+            || status.plan.move_count + status.plan.problems.len() + status.progress.remaining > 0
+        {
             outcome.text += &format!("\n{}", summary_line(&status));
         }
         outcome.json["balancer"] = json!({ "enabled": status.enabled, "planned_moves": status.plan.move_count, "summary": status.summary() });
@@ -158,7 +164,17 @@ pub(super) fn configure(
     }
     let is_behind =
         |status: &Status| state.is_some_and(|state| status.enabled != (state == "on")).then(String::new);
-    controller.poll(None, &Deadline::after(CONTROLLER_TIMEOUT), is_behind).map(|_| outcome)
+    if controller.poll(None, &Deadline::after(4 * CONTROLLER_TIMEOUT), is_behind)?.progress.remaining > 0
+        && state == Some("off")
+    {
+        // The config has stopped the automatic moves. Those of a command need a further permission.
+        controller
+            .send(Some(Request::Stop))
+            .err()
+            .into_iter()
+            .for_each(|error| print_progress(&error.to_string()));
+    }
+    Ok(outcome)
 }
 
 /// `cluster rebalance --by load`.
@@ -166,10 +182,10 @@ pub(super) fn rebalance(
     view: &View,
     access: &ConnectionSettings,
     dry_run: bool,
-    timeout_s: u64,
+    args: &ClusterArgs,
 ) -> Result<Outcome, Failure> {
     let (mut controller, deadline) =
-        (Controller::of(view, access), Deadline::after(Duration::from_secs(timeout_s)));
+        (Controller::of(view, access), Deadline::after(Duration::from_secs(args.timeout)));
     loop {
         let busy = |status: &Status| {
             (status.progress.remaining > 0 && !dry_run)
@@ -186,12 +202,26 @@ pub(super) fn rebalance(
                 || plan.moves.len() < plan.move_count)
                 .then(String::new),
         };
-        let plan = controller.poll(Some(Request::PlanAfter(old)), &deadline, planning)?.plan;
+        let Status { plan, progress, .. } =
+            controller.poll(Some(Request::PlanAfter(old)), &deadline, planning)?;
+        if progress.plan == plan.number {
+            print_progress(&format!(
+                "this plan is already running; {} move(s) are completed",
+                progress.completed
+            ));
+        }
         let (mut text, mut json, count) = (plan_text(&plan), json!(plan), plan.move_count);
         if dry_run || count == 0 {
             (text, json["moved"]) = (text + if count == 0 { "nothing to move\n" } else { "" }, 0.into());
             return Ok(Outcome::new(text, json, dry_run || plan.problems.is_empty()));
         }
+        if !args.client.json {
+            std::io::stdout()
+                .write_all(std::mem::take(&mut text).as_bytes())
+                .or_else(super::ignore_broken_pipe)
+                .map_err(Failure::Output)?;
+        }
+        print_progress("copies continue if this command ends; `cluster balancer off` cancels them");
         let moving = |Status { progress, plan: latest, .. }: &Status| match progress.plan == plan.number {
             true => (progress.remaining > 0)
                 .then(|| format!("{} of {count} move(s) completed", progress.completed)),

@@ -290,11 +290,12 @@ impl ClusterAdmin {
         let mut done = 0;
         for batch in moves.chunks(REASSIGNMENT_BATCH_SIZE) {
             self.start_reassignments(batch)?;
-            let mut printed_count = usize::MAX;
+            let (mut printed_count, mut pending) = (usize::MAX, Vec::from_iter(batch));
             loop {
                 let view = self.read_view()?;
-                let completed_count =
-                    batch.iter().filter(|reassignment| is_reassignment_complete(&view, reassignment)).count();
+                // A completed move stays completed, even if the balancer moves the partition again.
+                pending.retain(|reassignment| !is_reassignment_complete(&view, reassignment));
+                let completed_count = batch.len() - pending.len();
                 if completed_count != printed_count {
                     print_progress(&format!(
                         "{} of {} partition(s) moved",

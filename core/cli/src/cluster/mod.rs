@@ -187,6 +187,7 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
                 responding.clone().any(|responding_node| responding_node == node)
             });
             warnings.extend(stores.iter().flat_map(StoreView::warnings));
+            warnings.extend(status::conditions::warnings(&conditions));
             Ok(status::health(&view, &responses, &conditions, certificate_warnings, warnings))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
@@ -199,7 +200,7 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
             balancer::configure(&view, &access, state.as_deref(), config)
         }
         ClusterCommand::Rebalance { dry_run, by } if by == "load" => {
-            balancer::rebalance(&view, &access, *dry_run, args.timeout)
+            balancer::rebalance(&view, &access, *dry_run, args)
         }
         ClusterCommand::Rebalance { dry_run, .. } => cluster_admin.rebalance(*dry_run),
         ClusterCommand::MoveLeader { topic, partition, node } => {

@@ -199,9 +199,10 @@ impl Connector for TlsConnector {
         details: &ConnectionDetails<'_>,
         _: Option<()>,
     ) -> Result<Option<Connection>, ureq::Error> {
-        let socket = details.addrs.iter().fold(Err(ureq::Error::HostNotFound), |earlier, address| {
-            earlier.or_else(|_| Ok(TcpStream::connect_timeout(address, CONNECT_TIMEOUT)?))
-        })?;
+        let mut attempts =
+            details.addrs.iter().map(|address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT));
+        let first = attempts.next().ok_or(ureq::Error::HostNotFound)?;
+        let socket = first.or_else(|error| attempts.find_map(Result::ok).ok_or(error))?;
         socket
             .set_nodelay(true)
             .and(socket.set_read_timeout(Some(TIMEOUT)))

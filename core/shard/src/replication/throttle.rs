@@ -124,7 +124,18 @@ impl Replication {
         let is_in_sync = |member: &MemberProgress| {
             member.is_voter && context.node_of(group, member.peer).is_some_and(|node| in_sync.contains(&node))
         };
+        // The balancer's rate must not delay the repair of a replica that stays.
+        let mark = context
+            .snapshot
+            .balancer
+            .marks
+            .get(&partition.key())
+            .filter(|_| self.configured_send_rate(context, partition).is_none());
+        let stays = |peer| {
+            mark.zip(context.node_of(group, peer)).is_some_and(|(mark, node)| mark.from.contains(&node))
+        };
         let is_throttled = |member: &MemberProgress| match member.is_voter {
+            _ if stays(member.peer) => false,
             true => has_quorum && !is_in_sync(member),
             false => true,
         };
@@ -133,15 +144,20 @@ impl Replication {
         members.map(|member| member.peer).filter(|peer| Some(*peer) != local_peer).collect()
     }
 
+    fn configured_send_rate(&self, context: &ShardContext, partition: &Partition) -> Option<u64> {
+        let is_listed = self.is_in_throttled_replicas(context, partition, &partition.config.leader_throttled);
+        context.config.leader_replication_throttled_rate.filter(|_| is_listed)
+    }
+
     /// Returns the rate for the throttled members of a Raft group.
     fn send_rate(&self, context: &ShardContext, group: RaftGroupId) -> Option<u64> {
         let (partition, balancer) = (context.partitions.get(&group)?, &context.snapshot.balancer);
-        let is_listed = self.is_in_throttled_replicas(context, partition, &partition.config.leader_throttled);
-        context.config.leader_replication_throttled_rate.filter(|_| is_listed).or_else(|| {
+        self.configured_send_rate(context, partition).or_else(|| {
             // New records come on top, or a busy partition would never catch up. Concurrent moves take turns.
             let new_bytes =
                 partition.traffic_in.per_second(context.now.mono_ms) * balancer.config.moves_per_node;
-            balancer.marks.contains_key(&partition.key()).then_some(balancer.config.move_rate + new_bytes)
+            (balancer.marks.contains_key(&partition.key()) && partition.high_watermark > partition.log_start)
+                .then_some(balancer.config.move_rate + new_bytes)
         })
     }
 

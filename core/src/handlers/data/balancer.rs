@@ -31,14 +31,15 @@ pub(super) fn add_status(
     response: &mut DescribeLogDirsResponse,
 ) {
     let request = serde_json::from_slice(field).ok();
-    if let Some(BalancerRequest::Execute(plan)) = request {
-        if !access.is_authorized_on_cluster(Operation::Alter) {
-            response.error_code = ErrorCode::ClusterAuthorizationFailed.code();
-            return;
+    match request {
+        None | Some(BalancerRequest::PlanAfter(_)) => {}
+        _ if !access.is_authorized_on_cluster(Operation::Alter) => {
+            return response.error_code = ErrorCode::ClusterAuthorizationFailed.code();
         }
-        if context.balancer.is_first_execution(plan) {
-            access.log_change("rebalance by load started");
+        Some(BalancerRequest::Execute(plan)) if context.balancer.is_first_execution(plan) => {
+            access.log_change("rebalance by load started")
         }
+        _ => {}
     }
     response.unknown_tagged_fields.extend(context.balancer.respond(request));
 }

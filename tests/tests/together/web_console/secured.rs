@@ -218,6 +218,7 @@ fn users_acls_and_offsets_are_changed_with_permission_and_audited() {
     bob.post(&format!("/security/new-{acl}"), &[]).expect(403, "CLUSTER_AUTHORIZATION_FAILED");
     admin.submit(&format!("/security/new-{acl}"), &[]);
     bob.wait_for("/topics", "orders");
+    bob.get("/balancer").expect(403, "CLUSTER_AUTHORIZATION_FAILED");
     admin.submit(&format!("/security/delete-{acl}"), &[]);
     admin.post(&format!("/security/delete-{acl}"), &[]).expect(404, "no such ACL");
     admin.post("/security/delete-user?user=admin", &[("confirm", "admin")]).expect(400, "logged in");

@@ -77,3 +77,13 @@ pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<Str
     }
     problems
 }
+
+/// Returns the warnings that the command does not find by itself.
+pub(in crate::cluster) fn warnings(node_conditions: &NodeConditions) -> impl Iterator<Item = String> {
+    let all = node_conditions.iter().flat_map(|(_, conditions)| conditions).flat_map(Conditions::iter);
+    std::collections::BTreeSet::from_iter(
+        all.filter(|one| one.is(Kind::BalancerProblem) || one.is(Kind::RegistryProblem))
+            .map(Condition::to_string),
+    )
+    .into_iter()
+}
