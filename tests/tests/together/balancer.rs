@@ -218,7 +218,8 @@ fn on_demand_produce_latency_during_moves() {
     bench("-c 2000 -n 800000 -w 0s");
     cluster.add_node(&options);
     let steady = || bench("-c 1000 --rate-limit 2000 -d 20s -w 3s");
-    let before = steady();
+    // The first run still overlaps with the writing of the backlog.
+    let before = [steady(), steady()];
     let (during, moved) = std::thread::scope(|scope| {
         let producer = scope.spawn(steady);
         std::thread::sleep(Duration::from_secs(4));
@@ -227,8 +228,11 @@ fn on_demand_produce_latency_during_moves() {
         let moved = started_at.elapsed();
         (producer.join().unwrap(), moved)
     });
+    let p99 = |result: &Value| result["latency"]["p99_ms"].clone();
     chronik_tests::report(&format!(
-        "before: {}\nduring {moved:?} of moves: {}",
-        before["latency"], during["latency"]
+        "p99 in ms: {} and {} before, {} during {moved:?} of moves",
+        p99(&before[0]),
+        p99(&before[1]),
+        p99(&during)
     ));
 }

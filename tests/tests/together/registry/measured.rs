@@ -144,7 +144,7 @@ fn on_demand_registry_cost_of_validation() {
                 (0..10).map(|_| format!("some_field_name={:08x},", rand::random::<u32>())).collect();
             builder.push(now_ms(), None, Some(&[&prefix, text.as_bytes()].concat()));
         }
-        let (batch, mut cpu, rounds) = (builder.build().unwrap(), [0.0; 2], 200_000 / count);
+        let (batch, mut cpu, rounds) = (builder.build().unwrap(), [0.0; 2], 100_000 / count);
         for side in [0, 1, 1, 0, 1, 0, 0, 1] {
             create(connection, "t", 1, &VALIDATION[..side]);
             cpu[side] -= cpu_seconds(process);
