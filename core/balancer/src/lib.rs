@@ -113,12 +113,11 @@ impl Balancer {
                 self.plan_held_until_ms = now_ms + COMMAND_LEASE_MS;
             }
             Request::Execute(number) if number == self.plan.summary.number => {
-                if self.moves.plan != number {
+                // The automatic mode may have started the urgent part of this plan.
+                if self.moves.plan != number || !self.moves.is_by_command {
                     self.moves.enqueue(number, self.plan.steps.clone(), true);
                 }
-                if self.moves.is_by_command {
-                    self.queue_expires_ms = now_ms + COMMAND_LEASE_MS;
-                }
+                self.queue_expires_ms = now_ms + COMMAND_LEASE_MS;
             }
             Request::Stop => self.moves.stop(),
             _ => {}
@@ -138,7 +137,9 @@ impl Balancer {
         let config = &snapshot.balancer.config;
         self.nodes.observe(snapshot, now_ms);
         if self.obstacle(snapshot, now_ms).is_some() {
-            (self.plan, self.unbalanced_since_ms) = Default::default();
+            let earlier = std::mem::take(&mut self.plan);
+            (self.plan.hints, self.plan.summary.problems, self.unbalanced_since_ms) =
+                (earlier.hints, earlier.summary.problems, None);
             return;
         }
         let interval = (self.meter.partition_count() / PARTITIONS_PER_SAMPLE).min(if config.is_enabled {
@@ -172,17 +173,20 @@ impl Balancer {
             (self.queue_expires_ms, self.unbalanced_since_ms) =
                 (now_ms + PLAN_LIFETIME_WINDOWS * config.window_ms, None);
         }
+
+        for problem in plan
+            .summary
+            .problems
+            .iter()
+            .filter(|one| config.is_enabled && !self.logged_problems.contains(one))
+        {
+            tracing::warn!("the balancer cannot meet a goal: {problem}");
+        }
+        self.logged_problems = if config.is_enabled { plan.summary.problems.clone() } else { Vec::new() };
         if starts || queued.is_none() {
-            for problem in plan
-                .summary
-                .problems
-                .iter()
-                .filter(|one| config.is_enabled && !self.logged_problems.contains(one))
-            {
-                tracing::warn!("the balancer cannot meet a goal: {problem}");
-            }
-            self.logged_problems = if config.is_enabled { plan.summary.problems.clone() } else { Vec::new() };
             self.plan = plan;
+        } else {
+            (self.plan.hints, self.plan.summary.problems) = (plan.hints, plan.summary.problems);
         }
     }
 
@@ -203,7 +207,7 @@ impl Balancer {
         }
         self.paused = paused;
         let (mut change, elections) = self.moves.advance(snapshot, &self.meter, &self.nodes, now_ms, wall_ms);
-        change.hints = if obstacle.is_some() { self.sent_hints.0.clone() } else { self.plan.hints.clone() };
+        change.hints = self.plan.hints.clone();
         // The controller forgets the hints when it is elected again.
         let has_news = change.hints != self.sent_hints.0
             || (change.hints != PlacementHints::default() && now_ms >= self.sent_hints.1 + config.window_ms);

@@ -57,8 +57,8 @@ impl<'a> Model<'a> {
             (node.state, node.shards, node.capacity_bytes) = (nodes.state(snapshot, id, now_ms), 1, f64::MAX);
             if let Some(report) = nodes.report(id) {
                 (node.shards, node.capacity_bytes) = (report.shards.len(), report.capacity_bytes);
-                node.used_bytes =
-                    report.used_bytes + moves.arriving_bytes(meter, id) - moves.leaving_bytes(meter, id);
+                node.used_bytes = report.used_bytes + moves.arriving_bytes(meter, id);
+                node.leaving_bytes = moves.leaving_bytes(meter, id);
             }
             model.cluster.nodes.push(node);
         }

@@ -6,7 +6,7 @@
 //! The outcome of a request is read from the metadata. A move is an ordinary reassignment, so a replica is removed only
 //! after its replacement has caught up (core/docs/safety.md, rules 9 and 39).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chronik_core_balancer_plan::status::{EndedMove, PartitionMove, Status};
 use chronik_core_balancer_plan::{Mobility, NodeState, Reason};
@@ -103,7 +103,10 @@ pub(crate) struct Moves {
 
 impl Moves {
     pub(crate) fn enqueue(&mut self, plan: u64, steps: Vec<Step>, is_by_command: bool) {
-        (self.plan, self.queue, self.is_by_command, self.completed_count) = (plan, steps, is_by_command, 0);
+        if plan != self.plan {
+            self.completed_count = 0;
+        }
+        (self.plan, self.queue, self.is_by_command) = (plan, steps, is_by_command);
     }
 
     pub(crate) fn drop_queue(&mut self) {
@@ -245,13 +248,20 @@ impl Moves {
         now_ms: u64,
         change: &mut BalancerChange,
     ) {
-        let mut used = BTreeMap::<_, u64>::new();
+        let (mut used, mut wanted) = (BTreeMap::<_, u64>::new(), BTreeSet::new());
         self.steps().flat_map(Step::slots).for_each(|slot| *used.entry(slot).or_default() += 1);
         let limit =
             |copies| if copies { snapshot.balancer.config.moves_per_node } else { LEADER_CHANGES_PER_NODE };
         for step in std::mem::take(&mut self.queue) {
             let slots = step.slots();
-            if slots.iter().any(|slot| used.get(slot).is_some_and(|count| *count >= limit(slot.1))) {
+            let needed = |slot| slots.iter().filter(|other| *other == slot).count() as u64;
+            if let Some(taken) = slots
+                .iter()
+                .find(|slot| used.get(slot).is_some_and(|count| count + needed(*slot) > limit(slot.1)))
+            {
+                if step.shown.reason == Reason::DeadNode {
+                    wanted.insert(*taken);
+                }
                 self.queue.push(step);
             } else if self.is_still_safe(&step, snapshot, meter, nodes, now_ms) {
                 slots.into_iter().for_each(|slot| *used.entry(slot).or_default() += 1);
@@ -268,6 +278,11 @@ impl Moves {
                     },
                 );
                 self.started_at_ms = now_ms;
+            }
+        }
+        for one in self.running.values_mut().filter(|one| one.step.shown.reason >= Reason::Load) {
+            if one.step.slots().iter().any(|slot| wanted.contains(slot)) {
+                one.cancellation = Some("cancelled, because a dead node's replicas come first");
             }
         }
     }
@@ -290,7 +305,15 @@ impl Moves {
         };
         let can_take = |node| {
             let bytes = self.arriving_bytes(meter, node) + meter.missing_bytes(step.group, node);
-            let share = Reason::DiskSpace.disk_limit(config.disk_percent as f64 / 100.0);
+            // Up to the highest limit, a disk may get about as full as the one that it takes from.
+            let [usual, highest] =
+                [if reason >= Reason::Load { Reason::RackSpread } else { reason }, Reason::DiskSpace]
+                    .map(|one| one.disk_limit(config.disk_percent as f64 / 100.0));
+            let sources = step
+                .removed()
+                .filter_map(|node| nodes.report(node))
+                .map(|one| one.used_bytes / one.capacity_bytes + 0.02);
+            let share = sources.fold(usual, f64::max).min(highest);
             state(node) == NodeState::Healthy
                 && nodes
                     .report(node)
@@ -354,14 +377,7 @@ impl Running {
             // Once a new replica is in sync, the old one may already be leaving.
             let mut lagging = self.step.added().filter(|node| !view.in_sync.contains(node));
             if let Some(outcome) = lagging.find_map(|node| {
-                cancellation(
-                    snapshot,
-                    nodes,
-                    shown,
-                    node,
-                    mark.is_by_command && self.cancellation != Some(TURNED_OFF),
-                    now_ms,
-                )
+                self.cancellation.or(cancellation(snapshot, nodes, shown, node, mark.is_by_command, now_ms))
             }) {
                 self.cancellation = Some(outcome);
                 change.cancels.push(key);
@@ -393,7 +409,10 @@ fn cancellation(
     let is_gone = nodes.is_down_for(node, config.window_ms, now_ms)
         || snapshot.draining.contains(&node)
         || !snapshot.brokers.contains_key(&node);
+    let down_count =
+        shown.from.iter().filter(|node| nodes.is_down_for(NodeId(**node), config.window_ms, now_ms)).count();
     let reasons = [
+        (2 * down_count >= shown.from.len(), "cancelled, because the partition has lost its majority"),
         (!config.is_enabled && !is_by_command, TURNED_OFF),
         (config.excludes(&shown.topic), "cancelled, because the topic was excluded"),
         (is_gone, "cancelled, because the new node is down or draining"),

@@ -253,6 +253,19 @@ fn the_plan_of_a_command_runs_while_it_is_off_and_can_be_stopped() {
 }
 
 #[test]
+fn a_rebuild_does_not_wait_for_other_copies() {
+    let mut fixture = Fixture::new(4);
+    fixture.set("dead.node.ms", "1000");
+    fixture.completes_copies = false;
+    let reasons = |fixture: &Fixture| Vec::from_iter(fixture.status().running.iter().map(|one| one.reason));
+    fixture.run(180);
+    assert_eq!(reasons(&fixture), [Reason::Load; 2]);
+    fixture.builder.set_broker_reachable(NodeId(2), false);
+    fixture.run(30);
+    assert_eq!(reasons(&fixture), [Reason::DeadNode; 2]);
+}
+
+#[test]
 fn an_impossible_goal_is_reported() {
     let mut fixture = Fixture::new(3);
     fixture.set("dead.node.ms", "1000");

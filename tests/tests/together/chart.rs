@@ -208,10 +208,13 @@ fn check_variants_are_accepted(kubernetes: &Kubernetes) {
     assert_eq!(node.kafka["log.retention.ms"], "604800000");
     assert_eq!(options.pod()["securityContext"]["seccompProfile"]["localhostProfile"], "chronik.json");
 
-    let flags = format!("{SECURED} --set console.enabled=true,console.service=true,console.readOnly=true");
+    let flags = format!(
+        "{SECURED} --set console.enabled=true,console.service=true,console.readOnly=true,registry.enabled=true"
+    );
     let console = Variant::render_and_validate(kubernetes, &flags);
     assert_eq!(text(&console.get("Service", "chronik-console")["spec"]["sessionAffinity"]), "ClientIP");
     let node = console.node_config(1);
+    assert!(node.security.registry.is_some() && node.registry.is_some());
     assert!(node.security.console.is_some() && node.console.is_some_and(|console| console.is_read_only));
     let local = Variant::render_and_validate(kubernetes, "--set console.enabled=true").node_config(1);
     assert!(local.console.is_some_and(|console| !console.requires_login));

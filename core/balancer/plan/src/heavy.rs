@@ -17,7 +17,7 @@ impl Layout<'_> {
 
     /// Returns the load of the lightest of them.
     pub(crate) fn repack_heavy_partitions(&mut self, round: usize) -> f64 {
-        let (partitions, mut placed) = (&self.cluster.partitions, self.bounds.fixed.clone());
+        let (partitions, mut heavy_loads) = (&self.cluster.partitions, self.bounds.fixed.clone());
         let load_min = self
             .healthy
             .iter()
@@ -41,7 +41,7 @@ impl Layout<'_> {
                 };
                 let open = &self.replicas[index][position..];
                 let cost = |node| {
-                    let [ratio, actual] = [&placed, &self.loads]
+                    let [ratio, actual] = [&heavy_loads, &self.loads]
                         .map(|loads| highest(self.ratios_with(loads, index, node, load_on(self, node))));
                     Some((
                         ratio.max(TOLERANCES[round % TOLERANCES.len()]),
@@ -59,7 +59,7 @@ impl Layout<'_> {
                 for at in replaced_by(node).into_iter().chain([position]) {
                     self.place(index, at, node, Reason::Load);
                 }
-                self.add_load(&mut placed, index, node, load_on(self, node));
+                self.add_load(&mut heavy_loads, index, node, load_on(self, node));
             }
         }
         lightest

@@ -51,6 +51,8 @@ pub struct Node {
     pub capacity_bytes: f64,
     /// The bytes that are in use, or on their way to the node.
     pub used_bytes: f64,
+    /// The bytes of replicas that are leaving, or whose files may not be deleted yet. They make no room for others.
+    pub leaving_bytes: f64,
 }
 
 /// The goals for which a partition may move.

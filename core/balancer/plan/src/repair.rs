@@ -83,7 +83,8 @@ impl Layout<'_> {
         let (partitions, limit) = (&self.cluster.partitions, self.cluster.disk_limit);
         let wanted =
             self.used_bytes[node] - self.cluster.nodes[node].capacity_bytes * Reason::Load.disk_limit(limit);
-        let (mut hosted, mut freed, mut sorted_for) = (self.hosted(node), 0.0, f64::INFINITY);
+        let (mut hosted, mut freed, mut sorted_for) =
+            (self.hosted(node), self.cluster.nodes[node].leaving_bytes, f64::INFINITY);
         // Together, the smallest replicas would free next to nothing.
         let space_min = wanted.min(hosted.iter().map(|(index, _)| partitions[*index].space()).sum())
             / (20 * hosted.len()) as f64;

@@ -103,6 +103,9 @@ fn a_disk_is_relieved_before_it_fills_and_gets_nothing_back() {
     assert_eq!(moved(&mut filling, Reason::DiskSpace), [1]);
     filling.partitions[2].growth_bytes = 300.0 * MB;
     assert_eq!(moved(&mut filling, Reason::DiskSpace), [2]);
+    let mut both_full = cluster(&[1, 1], &[(&[0], 0, 850), (&[1], 0, 750), (&[1], 0, 100)]);
+    both_full.nodes[0].leaving_bytes = 300.0 * MB;
+    assert_eq!(rebalance(&mut both_full).unmet, [(Reason::DiskSpace, 1)]);
     let mut with_other_files = cluster(&[1, 1], &[(&[0], 0, 1)]);
     with_other_files.nodes[0].used_bytes = 950.0 * MB;
     assert_eq!(moved(&mut with_other_files, Reason::DiskSpace), [0]);

@@ -6,9 +6,10 @@ use crate::suggest::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// The crates that log, and the audit log's target.
-const CRATES: [&str; 27] = [
+const CRATES: [&str; 28] = [
     "audit",
     "chronik_core",
+    "chronik_core_balancer",
     "chronik_core_cli",
     "chronik_core_config",
     "chronik_core_coordinator",

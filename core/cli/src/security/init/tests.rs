@@ -155,3 +155,19 @@ fn unusable_input_is_reported() {
         "{wrong}"
     );
 }
+
+#[test]
+fn each_node_of_a_host_gets_a_free_port_for_the_registry() {
+    let directory = tempfile::tempdir().unwrap();
+    let with_port = |port| InitArgs {
+        registry: Some(port),
+        ..args(directory.path(), &["1=a:9093,a:5001", "2=a:9094,a:5002"])
+    };
+    assert!(execute(&with_port(9092)).is_err_and(|error| error.contains("node 2 would get the port 9093")));
+    execute(&with_port(8081)).unwrap();
+    let text = fs::read_to_string(with_port(0).dir.join("admin.properties")).unwrap();
+    assert!(
+        text.ends_with("\nschema.registry.url=https://a:8081,https://a:8082\n")
+            && ClientSecurity::from_properties(&text).is_ok()
+    );
+}
