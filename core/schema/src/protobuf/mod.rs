@@ -74,6 +74,14 @@ impl Schema {
         let mut file = if normalize { self.file.normalized()? } else { self.file.clone() };
         file.imports.sort_by_key(|(_, modifier)| *modifier);
         file.body.visit_mut("", &mut |_, message| {
+            // `map<…>` cannot express these parts of an entry.
+            if message.is_map_entry {
+                (message.options, message.reserved, message.extension_ranges) = Default::default();
+                message.fields.iter_mut().for_each(|one| {
+                    (one.label, one.options, one.json_name, one.default) = Default::default()
+                });
+            }
+            message.order_oneofs();
             message.fields.sort_by_key(|field| field.oneof);
             message.messages.sort_by_cached_key(|nested| nested.is_map_entry.then(|| nested.name.clone()));
             Ok(())

@@ -148,6 +148,15 @@ impl Field {
 }
 
 impl Message {
+    /// Puts the oneofs in the order of their first fields, as a text has them.
+    pub(super) fn order_oneofs(&mut self) {
+        let mut order = indexmap::IndexSet::new();
+        self.fields
+            .iter_mut()
+            .for_each(|field| field.oneof = field.oneof.map(|index| order.insert_full(index).0));
+        self.oneofs = order.iter().map(|index| self.oneofs[*index].clone()).collect();
+    }
+
     /// Returns the options, including `map_entry`.
     pub(super) fn all_options(&self) -> Options {
         let map_entry = self.is_map_entry.then(|| ("map_entry".to_owned(), Value::Word("true".into())));
@@ -205,12 +214,11 @@ impl File {
                 message.fields.sort_by_key(|field| field.number);
             }
             message.is_implicit = message.is_map_entry;
-            let mut oneof_order = indexmap::IndexSet::new();
+            message.order_oneofs();
             for field in message.fields.iter_mut().chain(&mut message.extensions) {
-                field.oneof = field.oneof.map(|index| oneof_order.insert_full(index).0);
                 field.type_name.written = format!(".{}", field.type_name.full);
             }
-            message.oneofs = oneof_order.iter().map(|index| message.oneofs[*index].clone()).collect();
+
             message.reserved.ranges.sort_unstable();
             message.reserved.names.sort_unstable();
             Ok(())

@@ -283,7 +283,14 @@ fn check_fields(scope: &str, message: &Message, budget: &Budget) -> Result<()> {
         |field: &Field| !field.has_named_type() && !matches!(field.kind, "float" | "double" | "bytes");
     let is_entry =
         matches!(&message.fields[..], [key, value] if (key.number, value.number) == (1, 2) && is_key(key));
-    if message.is_map_entry && !is_entry {
+    let is_plain = |(field, name): (&Field, &str)| {
+        field.name == name && matches!(field.label, "" | "optional") && field.kind != "group"
+    };
+    let has_only_fields =
+        message.oneofs.len() + message.messages.len() + message.enums.len() + message.extensions.len() == 0;
+    if message.is_map_entry
+        && !(is_entry && has_only_fields && message.fields.iter().zip(["key", "value"]).all(is_plain))
+    {
         bail!("the map '{scope}' needs a key of an integer, bool or string type, and a value");
     }
     Ok(())

@@ -81,6 +81,7 @@ fn an_error_names_what_is_wrong() {
             ("message M {\n  optional int32 a 1; }", "line 2"),
             ("import \"../x\"; message M {}", "../x"),
             (&proto3("Missing a = 1;"), "Missing"),
+            (&proto3("message AEntry { option map_entry = true; bool k = 1; bool v = 2; }"), "needs a key"),
             (&proto3("N a = 17; N b = 17;"), "17"),
             (&proto3("N twice = 1; N twice = 2;"), "twice"),
         ],

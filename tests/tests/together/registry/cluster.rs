@@ -100,8 +100,14 @@ fn every_node_validates_a_new_id_at_once_and_known_schemas_outlast_the_quorum() 
     cluster.kill(2);
     cluster.kill(3);
     assert_eq!((api.status("/schemas/ids/1"), api.register("t-value", &schema("f0"))), (200, 1));
-    let (_, unknown) = api.send("GET", "/schemas/ids/99", &Value::Null);
-    assert!(matches!(unknown["error_code"].as_i64(), Some(50001..=50004)), "{unknown}");
+    // If node 1 leads `_schemas`, it knows all ids until another leader could have been elected.
+    eventually("an unknown id is no longer reported as missing", TIMEOUT, || {
+        matches!(
+            api.send("GET", "/schemas/ids/99", &Value::Null).1["error_code"].as_i64(),
+            Some(50001..=50004)
+        )
+    });
+    assert_eq!((api.status("/schemas/ids/1"), api.register("t-value", &schema("f0"))), (200, 1));
     cluster.restart(2);
     eventually("changes are accepted again", TIMEOUT, || {
         api.try_register("t-value", &schema("new")).1["id"] == 4
