@@ -160,7 +160,10 @@ fn producers_keep_order_acks_and_sequences() {
 #[ignore = "slow: run tests/run-ignored"]
 fn requests_on_their_own_shard_send_no_cross_shard_messages() {
     for shards in [2, 8] {
-        let broker = Broker::start_with(&format!("moves-mail-{shards}"), Options::default().shards(shards));
+        // The balancer asks every shard for its load. With this window it does so once, before the command returns.
+        let options = Options::default().shards(shards).kafka("balancer.window.ms", "86400000");
+        let broker = Broker::start_with(&format!("moves-mail-{shards}"), options);
+        assert_eq!(crate::mirror_topics::run_cli(&broker.address(), "cluster balancer").0, 0);
         create(&mut broker.connect(), TOPIC, 1, &[]);
         // Open one connection per shard. They are assigned round-robin, so all but one have to move.
         let mut connections: Vec<Connection> = (0..shards).map(|_| broker.connect()).collect();
