@@ -159,9 +159,9 @@ def groups(bootstrap):
 
 
 def patiently(call, done=None):
-    """Calls until no retriable error comes: librdkafka's AdminClient hands out those of a coordinator that has just moved, and
-    those of a connection that closes while the request is on the way. Then it may have been carried out; `done` is the refusal
-    that says so."""
+    """Calls until no retriable error comes: librdkafka's AdminClient hands out those of a coordinator or leader that has just
+    moved, and those of a connection that closes while the request is on the way. Then it may have been carried out; `done` is
+    the refusal that says so."""
     lost = []
 
     def attempt():
@@ -175,7 +175,8 @@ def patiently(call, done=None):
             elif lost and code == done:
                 return [None]
             elif code not in (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE,
-                              KafkaError.COORDINATOR_LOAD_IN_PROGRESS):
+                              KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.NOT_LEADER_FOR_PARTITION,
+                              KafkaError.LEADER_NOT_AVAILABLE, KafkaError.OFFSET_NOT_AVAILABLE):
                 raise
             return None
     return eventually(attempt, "an answer that is not retriable")[0]
@@ -307,14 +308,19 @@ def offsets_and_trim(bootstrap, client):
         producer.flush(10)
     partition = TopicPartition(topic, 0)
 
+    def ask_leader(method, argument):
+        # The AdminClient keeps its cached leader after an error.
+        client.list_topics(topic, timeout=10)
+        return method(argument)[partition].result(20)
+
     def offset(spec):
-        return patiently(lambda: client.list_offsets({partition: spec})[partition].result(20)).offset
+        return patiently(lambda: ask_leader(client.list_offsets, {partition: spec})).offset
 
     check_equal(offset(OffsetSpec.earliest()), 0, "earliest")
     check_equal(offset(OffsetSpec.latest()), 10, "latest")
     check_equal(offset(OffsetSpec.max_timestamp()), 9, "of the largest timestamp")
     check_equal(offset(OffsetSpec.for_timestamp(1_004_500)), 5, "by time")
-    low = patiently(lambda: client.delete_records([TopicPartition(topic, 0, 4)])[partition].result(20)).low_watermark
+    low = patiently(lambda: ask_leader(client.delete_records, [TopicPartition(topic, 0, 4)])).low_watermark
     check_equal(low, 4, "low watermark after the delete")
     check_equal(offset(OffsetSpec.earliest()), 4, "earliest after the delete")
     check_equal([m.value() for m in read_all(bootstrap, topic, 6)], [b"%d" % n for n in range(4, 10)], "what is left")
