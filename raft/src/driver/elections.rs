@@ -216,7 +216,10 @@ impl Driver {
             .map(|unreachable_peer| unreachable_peer.peer);
         if let Some(silent_leader) = silent_leader {
             group.forget_leader(silent_leader);
+            // The shard must learn of this even if no election starts.
+            self.mark_dirty(slot);
         }
+        let group = self.group_at(slot);
         if group.node.raft.leader_id != raft::INVALID_ID || !group.node.raft.promotable() {
             return;
         }

@@ -225,6 +225,13 @@ impl Driver {
         self.group(group).map(Group::leadership)
     }
 
+    /// Returns whether [`Self::leadership`] has changed since it was last reported. If it changes back before the
+    /// next call to [`Self::run_ready`], neither change is reported.
+    #[must_use]
+    pub fn has_unreported_leadership(&self, group: RaftGroupId) -> bool {
+        self.group(group).is_some_and(|group| group.reported_leadership != Some(group.leadership()))
+    }
+
     /// Returns the offset that the next batch will get. This is the end of the log, including uncommitted
     /// entries and proposals of the current shard step.
     #[must_use]

@@ -41,7 +41,7 @@
 //! batch is committed, or until its loss is shown to be permitted (`caching`). Some runs have an object store
 //! with faults of its own (`store`) and tiered topics (`tiered`, `restore`).
 //!
-//! `tests/tests/simulation.rs` runs three kinds of tests: fresh seeds, a scripted workload that is crashed at
+//! `tests/tests/simulation/` runs three kinds of tests: fresh seeds, a scripted workload that is crashed at
 //! every disk write, and planted bugs (deliberate defects that the checks must detect). A failure prints its
 //! seed. To replay it, run `CHRONIK_SEED=n cargo test -p chronik-tests --test simulation fresh_seeds`.
 //!

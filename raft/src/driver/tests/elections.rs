@@ -100,6 +100,19 @@ fn replica_with_a_longer_log_than_the_candidate_campaigns_at_once() {
 }
 
 #[test]
+fn a_leader_that_is_found_and_lost_between_two_visits_is_unreported() {
+    let mut replica = follower();
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, false);
+    replica.run_step();
+    assert!(!replica.driver.has_unreported_leadership(GROUP));
+    replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
+    assert!(replica.driver.has_unreported_leadership(GROUP));
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, true);
+    replica.run_ready_loop();
+    assert!(replica.out.leadership.is_empty());
+}
+
+#[test]
 fn late_messages_from_a_dead_leader_do_not_renew_its_lease() {
     let mut replica = follower();
     replica.driver.on_peer_disconnected(GROUP, PeerId(2), 1, true);

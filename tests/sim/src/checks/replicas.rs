@@ -3,6 +3,7 @@
 //! The invariants are:
 //!
 //! - A term has at most one leader.
+//! - Raft reports every lasting change of leadership to the shard.
 //! - The entry committed at an index is the same on every replica and never changes.
 //! - A leader has every entry that was ever committed.
 //! - A replica's high watermark and log start offset never move backwards while its process runs.
@@ -156,6 +157,11 @@ impl ReplicaObserver {
             };
             if self.replicas.get(&node).and_then(|replicas| replicas.get(&group)) == Some(&current) {
                 continue;
+            }
+            if !driver.has_work() && driver.has_unreported_leadership(group) {
+                return Err(format!(
+                    "group {group} on node {node}: the shard was not told of {leadership:?}"
+                ));
             }
             if let Leadership::Leader { term } | Leadership::Elected { term } = leadership {
                 let known = *self.leader_by_term.entry((group, term)).or_insert(node);

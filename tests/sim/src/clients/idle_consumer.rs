@@ -99,7 +99,8 @@ impl IdleConsumer {
             assert_eq!(
                 Some(compared_fields(cached_outcome)),
                 scanned,
-                "a fetch would skip a changed partition: {item:?}"
+                "a fetch would skip a changed partition: {item:?}, {:?}",
+                shard.driver().leadership(item.group)
             );
         }
         self.idle_partitions.len() as u64

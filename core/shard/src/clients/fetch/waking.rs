@@ -21,8 +21,9 @@ impl ClientRequests {
         for item in &slice.items {
             let Some(partition) = context.partitions.get_mut(&item.group) else { continue };
             partition.watchers.register(notifications);
-            // The next fetch must wait for the commit of these batches (core/docs/safety.md, rule 33).
-            if partition.has_uncommitted_acks() {
+            // The next fetch must wait for the commit of these batches (core/docs/safety.md, rule 33). Nor may it
+            // rely on a leader whose loss could go unreported.
+            if partition.has_uncommitted_acks() || context.driver.has_unreported_leadership(item.group) {
                 partition.watchers.notify_all(item.group, &mut woken);
             }
         }

@@ -1,0 +1,181 @@
+//! Simulations of one node and of three nodes. Every run of the suite uses fresh (newly chosen random) seeds.
+//! A failure prints its seed.
+//!
+//! Use the test filter `fresh_seeds --exact` for one node and `fresh_seeds_of_clusters` for three. These
+//! environment variables select the seeds:
+//!
+//! - `CHRONIK_SEED=n` runs only seed `n`.
+//! - `CHRONIK_SEEDS=n` runs `n` fresh seeds.
+//! - `CHRONIK_FIRST=n`, together with `CHRONIK_SEEDS`, runs consecutive seeds from `n` and continues after a
+//!   failure. It prints one line per seed with a hash of all events, so two builds that print the same lines
+//!   behave the same.
+
+mod fixed_seeds;
+#[cfg(debug_assertions)]
+mod planted_bugs;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use chronik_sim::{FeatureFaultCoverage, Incident, LastingFault, Report, RunPlan, run};
+use chronik_tests::env_number;
+
+/// Time spent on fresh seeds for a single node.
+const SINGLE_NODE_TIME_BUDGET: Duration = Duration::from_secs(8);
+
+/// Time spent on fresh seeds for clusters.
+const CLUSTER_TIME_BUDGET: Duration = Duration::from_secs(16);
+
+/// Runs the requested seed or fresh seeds, and prints statistics.
+#[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
+fn run_fresh_seeds(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
+    if let Some(seed) = env_number("CHRONIK_SEED") {
+        let _ = tracing_subscriber::fmt()
+            .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
+            .try_init();
+        let report = run(&plan(seed)).unwrap_or_else(|reason| panic!("{reason}"));
+        eprintln!("{report:?}");
+        return;
+    }
+    let (started_at, count) = (Instant::now(), env_number("CHRONIK_SEEDS"));
+    let requested_first_seed = env_number("CHRONIK_FIRST");
+    let first: u64 = requested_first_seed.unwrap_or_else(|| rand::random::<u64>() >> 16);
+    let (mut failures, mut counts) = (0, BTreeMap::<&str, u64>::new());
+    let (mut steps, mut faults, mut virtual_ms, mut pairs) = (0, 0, 0, FeatureFaultCoverage::default());
+    for completed_runs in 0.. {
+        if count.map_or(started_at.elapsed() > duration, |count| completed_runs >= count) {
+            eprintln!(
+                "{completed_runs} seeds from {first}: {steps} steps, {faults} faults, {} s of virtual time",
+                virtual_ms / 1_000
+            );
+            eprintln!("{counts:?}");
+            eprintln!(
+                "feature-fault pairs: {} never occurred, the rarest was {:?}",
+                pairs.missing().len(),
+                pairs.rarest()
+            );
+            assert_eq!(failures, 0, "some seeds failed");
+            return;
+        }
+        let report = match run(&plan(first + completed_runs)) {
+            Ok(report) => report,
+            Err(reason) if requested_first_seed.is_none() => panic!("{reason}"),
+            Err(reason) => {
+                failures += 1;
+                eprintln!("{reason}");
+                continue;
+            }
+        };
+        if requested_first_seed.is_some() {
+            let Report { steps, trace_hash: trace, acknowledged, counts, .. } = &report;
+            eprintln!(
+                "{}: {steps} steps, trace {trace:016x}, {acknowledged} acknowledged, {counts:?}",
+                first + completed_runs
+            );
+        }
+        pairs.add(&report);
+        steps += report.steps;
+        faults += report.faults();
+        virtual_ms += report.virtual_ms;
+        report.counts.iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+    }
+}
+
+#[test]
+fn fresh_seeds() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| RunPlan::mixed(seed, 1).with_services());
+}
+
+/// Three nodes, joined by a fourth in some runs.
+#[test]
+fn fresh_seeds_of_clusters() {
+    run_fresh_seeds(CLUSTER_TIME_BUDGET, |seed| RunPlan::mixed(seed, 3).with_services());
+}
+
+/// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an
+/// older copy of its disk.
+#[test]
+fn fresh_seeds_of_incidents() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| {
+        RunPlan::with_incident(seed, [Incident::FullDisks, Incident::Restore][seed as usize % 2])
+    });
+}
+
+/// An operator's mistakes that hit all nodes alike, and are then undone.
+#[test]
+fn fresh_seeds_of_mistakes() {
+    let all = [
+        Incident::WritesDenied,
+        Incident::SegmentMissing,
+        Incident::WalMissing,
+        Incident::TakeOver,
+        Incident::AbandonedHistory,
+    ];
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| {
+        RunPlan::with_mistake(seed, all[seed as usize % all.len()])
+    });
+}
+
+/// Progress and health conditions while a fault lasts. Any 192 consecutive seeds have every set of firewall rules.
+#[test]
+fn fresh_seeds_of_lasting_faults() {
+    use LastingFault::*;
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| {
+        let corruption = if seed % 24 < 12 { Corruption } else { CrashDuringRepair };
+        let others =
+            [HungDisk, HungDataDisk, AllDisksHung, SlowDisk, AllDisksSlow, FullDisk, Starved, corruption];
+        let firewall = Firewall(1 + ((seed / 12 * 4 + seed % 4) * 11 % 63) as u8);
+        RunPlan::with_lasting_fault(seed, others.get(seed as usize % 12).copied().unwrap_or(firewall))
+    });
+}
+
+#[test]
+fn fresh_seeds_of_lost_directories() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::LostDirectories)
+    });
+}
+
+#[test]
+fn fresh_seeds_of_removed_replicas() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::CorruptReplicaKept)
+    });
+}
+
+#[test]
+fn fresh_seeds_of_overload() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::Overloaded)
+    });
+}
+
+/// Write caching, with kills and power cuts just after early acknowledgements.
+#[test]
+fn fresh_seeds_of_outages() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, RunPlan::with_lossy_caching);
+}
+
+/// Tiered storage with all other features and faults.
+#[test]
+#[ignore = "slow: run it by name"]
+fn on_demand_fresh_seeds_of_tiered_storage() {
+    run_fresh_seeds(CLUSTER_TIME_BUDGET, RunPlan::with_tiering);
+}
+
+#[test]
+fn fresh_seeds_of_the_schema_registry() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| RunPlan {
+        has_registry: true,
+        ..RunPlan::mixed(seed, if seed % 4 == 0 { 1 } else { 3 })
+    });
+}
+
+/// These seeds have a fourth node, so that replicas can move.
+#[test]
+fn fresh_seeds_of_the_balancer() {
+    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| RunPlan {
+        has_balancer: true,
+        ..RunPlan::mixed(4 * seed + 1, 3)
+    });
+}
