@@ -53,7 +53,7 @@ mod methods {
         }
 
         pub fn feed(&mut self, group: RaftGroupId, peer: PeerId) {
-            self.send_throttled_append(group, peer);
+            self.send_throttled_append(group, peer, u64::MAX);
         }
 
         pub fn hurry_voters(&mut self, group: RaftGroupId) {

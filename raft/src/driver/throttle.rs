@@ -81,9 +81,9 @@ impl Driver {
             && lacks_entries(peer.0)
     }
 
-    /// Sends a paced member one append with the next entries that it lacks. If the entries must first be read
-    /// from the partition files, the append is sent when the read completes.
-    pub fn send_throttled_append(&mut self, group: RaftGroupId, peer: PeerId) {
+    /// Sends a paced member one append with the next entries that it lacks: at least one, and at most `bytes_max`
+    /// of them. If the entries must first be read from the partition files, the append is sent when the read completes.
+    pub fn send_throttled_append(&mut self, group: RaftGroupId, peer: PeerId, bytes_max: u64) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
         let Some(member) = group.throttled_members.iter_mut().find(|member| member.peer == peer) else {
@@ -91,7 +91,10 @@ impl Driver {
         };
         member.throttle_state = ThrottleState::AppendInFlight(0);
         group.flush_proposals();
+        let usual_bytes_max = group.node.raft.max_msg_size;
+        group.node.raft.max_msg_size = bytes_max.min(usual_bytes_max);
         group.resume_sending(peer);
+        group.node.raft.max_msg_size = usual_bytes_max;
         group.seed_election_timeout();
         self.mark_dirty(slot);
     }

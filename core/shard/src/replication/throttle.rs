@@ -1,7 +1,7 @@
 //! Throttles replicas that are catching up. `leader.replication.throttled.rate` and
 //! `follower.replication.throttled.rate` give bytes per second for the whole node, and apply to the replicas
 //! listed in the topics' `….replication.throttled.replicas`. Each rate has a [`Budget`], to which the
-//! transferred bytes are charged. The load balancer's moves share the leader's budget, at their own rate.
+//! transferred bytes are charged. The load balancer's moves have a rate, a budget and a queue of their own.
 //!
 //! ```text
 //! leader:    throttled member ─▶ paced by Raft's driver ─▶ needs entries ─▶ queued ─▶ budget available ─▶ one append is sent and charged
@@ -32,9 +32,10 @@ use crate::context::ShardContext;
 use crate::partition::Partition;
 pub use crate::partition::rate_budget::Budget;
 
-/// Bytes charged in advance for an append: the maximum size of an append with several entries. The charge is
-/// corrected when the append is sent.
-const APPEND_PRECHARGE_BYTES: u64 = 1 << 20;
+/// The bounds of the size of an append with several entries. Produced batches wait for the member's sync of an append,
+/// so it holds only what the rate allows in two round trips.
+const APPEND_BYTES_MIN: u64 = 128 << 10;
+const APPEND_BYTES_MAX: u64 = 1 << 20;
 
 /// Interval at which paused leaders are resumed. They are resumed one at a time, because the first append
 /// that arrives uses up the budget that they all share.
@@ -43,8 +44,8 @@ const RESUME_INTERVAL_MS: u64 = 5;
 /// The budgets of a node.
 #[derive(Debug, Default)]
 pub struct Budgets {
-    /// The budget for bytes sent as a leader.
-    sent: Budget,
+    /// The budgets for bytes sent as a leader: at the operator's rate, and at the balancer's.
+    sent: [Budget; 2],
     /// The budget for bytes received as a follower.
     received: Budget,
     /// The budget for uploads to the object store.
@@ -60,11 +61,15 @@ pub struct Budgets {
 /// The leader's state for a throttled member.
 #[derive(Clone, Copy, Debug, Default)]
 struct ThrottledMember {
-    /// Bytes charged in advance for the next append.
+    /// Bytes charged in advance for the next append. The charge is corrected when the append is sent.
     precharged_bytes: u64,
-    /// The rate of that charge.
+    /// The rate of that charge, and the position of its budget.
     rate: u64,
+    budget_index: usize,
     is_queued: bool,
+    sent_at_ms: Option<u64>,
+    /// The smoothed time from an append to its response.
+    round_trip_us: u64,
 }
 
 /// The throttling state of a shard.
@@ -73,8 +78,8 @@ pub(crate) struct Throttle {
     budgets: Arc<Budgets>,
     /// The throttled members of the Raft groups that this shard leads.
     members: BTreeMap<(RaftGroupId, PeerId), ThrottledMember>,
-    /// The throttled members that wait for an append.
-    queue: VecDeque<(RaftGroupId, PeerId)>,
+    /// The throttled members that wait for an append, for each budget.
+    queues: [VecDeque<(RaftGroupId, PeerId)>; 2],
     /// Raft groups whose leaders on other nodes are paused.
     paused_groups: VecDeque<RaftGroupId>,
     timer_at_ms: Option<u64>,
@@ -183,8 +188,9 @@ impl Replication {
     /// Refunds the advance charge of appends that will not be sent, so that the queued members do not wait for it.
     fn refund_unsent(&mut self, context: &mut ShardContext, member: ThrottledMember) {
         if member.precharged_bytes > 0 {
-            self.throttle.budgets.sent.refund(member.precharged_bytes, member.rate);
-            self.set_throttle_timer(context, self.throttle.budgets.sent.available_at_ms());
+            let budget = &self.throttle.budgets.sent[member.budget_index];
+            budget.refund(member.precharged_bytes, member.rate);
+            self.set_throttle_timer(context, budget.available_at_ms());
         }
     }
 
@@ -197,35 +203,50 @@ impl Replication {
     ) {
         let Some(throttled_member) = self.throttle.members.get_mut(&(group, peer)) else { return };
         if !throttled_member.is_queued && context.driver.needs_throttled_append(group, peer) {
+            if let Some(sent_at_ms) = throttled_member.sent_at_ms.take() {
+                let took_us = (context.now.mono_ms - sent_at_ms) * 1_000;
+                throttled_member.round_trip_us = (3 * throttled_member.round_trip_us + took_us) / 4;
+            }
             throttled_member.is_queued = true;
-            self.throttle.queue.push_back((group, peer));
-            self.send_throttled_appends(context);
+            let configured = context
+                .partitions
+                .get(&group)
+                .and_then(|partition| self.configured_send_rate(context, partition));
+            let budget_index = usize::from(configured.is_none());
+            self.throttle.queues[budget_index].push_back((group, peer));
+            self.send_throttled_appends(context, budget_index);
         }
     }
 
     /// Sends appends to the waiting members in round-robin order, while the budget allows.
-    fn send_throttled_appends(&mut self, context: &mut ShardContext) {
+    fn send_throttled_appends(&mut self, context: &mut ShardContext, budget_index: usize) {
         let now_ms = context.now.mono_ms;
-        while let Some((group, peer)) = self.throttle.queue.front().copied() {
+        while let Some((group, peer)) = self.throttle.queues[budget_index].front().copied() {
             let rate = self.send_rate(context, group).or(context.config.leader_replication_throttled_rate);
-            let budget = &self.throttle.budgets.sent;
+            let budget = &self.throttle.budgets.sent[budget_index];
             let available_at_ms = budget.available_at_ms();
             if rate.is_some() && available_at_ms > now_ms {
                 return self.set_throttle_timer(context, available_at_ms);
             }
-            self.throttle.queue.pop_front();
+            self.throttle.queues[budget_index].pop_front();
             let Some(throttled_member) = self.throttle.members.get_mut(&(group, peer)) else { continue };
             throttled_member.is_queued = false;
             if !context.driver.needs_throttled_append(group, peer) {
                 continue;
             }
+            let bytes = rate
+                .map_or(u64::MAX, |rate| rate.saturating_mul(2 * throttled_member.round_trip_us) / 1_000_000)
+                .clamp(APPEND_BYTES_MIN, APPEND_BYTES_MAX);
+            throttled_member.sent_at_ms = Some(now_ms);
             if let Some(rate) = rate {
                 // Refund the advance charge of an append that was never sent.
-                budget.refund(throttled_member.precharged_bytes, throttled_member.rate);
-                budget.charge(APPEND_PRECHARGE_BYTES, rate, now_ms);
-                (throttled_member.precharged_bytes, throttled_member.rate) = (APPEND_PRECHARGE_BYTES, rate);
+                let charged_index = std::mem::replace(&mut throttled_member.budget_index, budget_index);
+                self.throttle.budgets.sent[charged_index]
+                    .refund(throttled_member.precharged_bytes, throttled_member.rate);
+                budget.charge(bytes, rate, now_ms);
+                (throttled_member.precharged_bytes, throttled_member.rate) = (bytes, rate);
             }
-            context.driver.send_throttled_append(group, peer);
+            context.driver.send_throttled_append(group, peer, bytes);
         }
     }
 
@@ -245,11 +266,12 @@ impl Replication {
             (self.throttle.members.entry((group, to)).or_default(), payload_bytes(message));
         // A snapshot may take the place of the append that was charged in advance.
         if bytes > 0 || (message.has_snapshot() && throttled_member.precharged_bytes > 0) {
-            let budget = &self.throttle.budgets.sent;
+            let budget_index = throttled_member.budget_index;
+            let budget = &self.throttle.budgets.sent[budget_index];
             budget.refund(std::mem::take(&mut throttled_member.precharged_bytes), throttled_member.rate);
             budget.charge(bytes, rate, context.now.mono_ms);
             // The append is usually smaller than the advance charge, so other members may proceed sooner.
-            self.send_throttled_appends(context);
+            self.send_throttled_appends(context, budget_index);
         }
     }
 
@@ -333,7 +355,8 @@ impl Replication {
     /// Resumes the members and leaders whose wait for the budget is over.
     pub(crate) fn throttle_due(&mut self, context: &mut ShardContext) {
         self.throttle.timer_at_ms = None;
-        self.send_throttled_appends(context);
+        (0..self.throttle.queues.len())
+            .for_each(|budget_index| self.send_throttled_appends(context, budget_index));
         self.resume_paused_leaders(context);
     }
 
@@ -355,7 +378,7 @@ impl Replication {
 
     /// Applies changed or removed throttle rates.
     pub(crate) fn throttle_changed(&mut self, context: &mut ShardContext) {
-        self.throttle.budgets.sent.reset();
+        self.throttle.budgets.sent.iter().for_each(Budget::reset);
         self.throttle.budgets.received.reset();
         let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
         groups.into_iter().for_each(|group| self.refresh_throttled_members(context, group));

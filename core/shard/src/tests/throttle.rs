@@ -111,6 +111,26 @@ fn leader_throttle_limits_the_catch_up_rate() {
 }
 
 #[test]
+fn throttled_appends_are_small_if_the_round_trip_is_short() {
+    let mut cluster = cluster_with_rate("leader.replication.throttled.rate", 2_000_000);
+    let group =
+        cluster.create_topic_with_replicas(TOPIC, 1, 1, &[("leader.replication.throttled.replicas", "*")]);
+    let leader = cluster.wait_for_leader(group);
+    produce_backlog(&mut cluster, leader, group);
+    let new_replica = cluster.other_running_nodes(leader)[0];
+    let sent = count_bytes_sent_to(&mut cluster, new_replica);
+    reassign(&mut cluster, &[leader, new_replica]);
+    cluster.advance(1_000);
+    let bursts = Vec::from_iter((0..200).map(|_| {
+        sent.set(0);
+        cluster.advance(10);
+        sent.get()
+    }));
+    assert!(bursts.iter().all(|bytes| *bytes <= 128 << 10), "{bursts:?}");
+    assert!(bursts.iter().sum::<u64>() > 3_000_000, "{bursts:?}");
+}
+
+#[test]
 fn follower_throttle_limits_the_catch_up_rate() {
     add_throttled_replica("follower.replication.throttled.rate", "follower.replication.throttled.replicas");
 }

@@ -72,7 +72,7 @@ fn throttled_member_gets_one_append_per_call() {
     assert_eq!(drain_sent_indexes(&mut leader, 3), no_appends());
     for index in 2..=5 {
         assert!(leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER));
-        leader.driver.send_throttled_append(GROUP, THROTTLED_PEER);
+        leader.driver.send_throttled_append(GROUP, THROTTLED_PEER, u64::MAX);
         assert_eq!(drain_sent_indexes(&mut leader, 3), [[index]]);
         assert!(
             !leader.driver.needs_throttled_append(GROUP, THROTTLED_PEER),
@@ -104,7 +104,7 @@ fn member_gets_the_remaining_entries_when_throttling_ends() {
 fn lost_appends_are_repeated_and_backpressure_suspends_throttled_appends() {
     let mut leader = leader();
     propose(&mut leader);
-    leader.driver.send_throttled_append(GROUP, THROTTLED_PEER);
+    leader.driver.send_throttled_append(GROUP, THROTTLED_PEER, u64::MAX);
     assert_eq!(drain_sent_indexes(&mut leader, 3), [[2]]);
     let heartbeats = (0..100).take_while(|_| {
         leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
