@@ -64,6 +64,7 @@ impl ClusterAdmin {
         }
         let moves = plan::set_replication_factor(&view, topic, replicas);
         self.reassign_in_batches(&moves)?;
+        self.wait_for_reassignments(|partition| partition.topic == topic && partition.is_reassigning())?;
         Ok(moves.len())
     }
 
@@ -75,7 +76,11 @@ impl ClusterAdmin {
         loop {
             let moves = self.drain_plan(node, shrink)?;
             self.mark_draining(node, true)?;
-            if moves.is_empty() {
+            // A reassignment that was already running may be cancelled, which leaves its replica on the node.
+            let is_leaving = |partition: &Partition| {
+                partition.replicas.contains(&node) && !partition.target().contains(&node)
+            };
+            if moves.is_empty() && !self.wait_for_reassignments(is_leaving)?.is_target(node) {
                 break;
             }
             count += moves.len();
@@ -142,6 +147,13 @@ impl ClusterAdmin {
             )));
         };
         if partition.target() != preferred.replicas {
+            // A new order would replace a move of the balancer, and so lift its rate limit.
+            if partition.is_reassigning() {
+                self.wait_for_reassignments(|other| {
+                    other.topic == topic && other.index == index && other.is_reassigning()
+                })?;
+                return self.move_leader(topic, index, node);
+            }
             self.reassign_in_batches(std::slice::from_ref(&preferred))?;
         }
         self.elect(std::slice::from_ref(&preferred))?;
@@ -235,6 +247,16 @@ impl ClusterAdmin {
                 )));
             }
         }
+    }
+
+    /// Waits for reassignments that an earlier command or the balancer has started.
+    fn wait_for_reassignments(&mut self, is_awaited: impl Fn(&Partition) -> bool) -> Result<View, Failure> {
+        let view = self.read_view()?;
+        let Some(first) = view.partitions.iter().find(|partition| is_awaited(partition)) else {
+            return Ok(view);
+        };
+        print_progress(&format!("waiting for running reassignments, such as that of {}", first.name()));
+        self.wait_until("reassignments are still running", |view| !view.partitions.iter().any(&is_awaited))
     }
 
     /// Waits until the node is a voter in the metadata quorum. A newly registered node joins the quorum on

@@ -260,10 +260,18 @@ impl View {
             && self.leader_and_replica_counts(node).1 == 0
     }
 
-    /// Nodes that a plan may give replicas to: those that are up and not drained.
+    /// Nodes that a plan may give replicas to: those that are up, and neither drained nor about to be.
     #[must_use]
     pub fn eligible(&self) -> BTreeSet<i32> {
-        self.live_nodes().into_iter().filter(|node| !self.is_drained(*node)).collect()
+        self.live_nodes()
+            .into_iter()
+            .filter(|node| !self.nodes[node].is_draining || self.is_target(*node))
+            .collect()
+    }
+
+    /// Whether a node has a replica once the running reassignments are complete.
+    pub(super) fn is_target(&self, node: i32) -> bool {
+        self.partitions.iter().any(|partition| partition.target().contains(&node))
     }
 
     /// Returns the partitions that have no reachable leader.
@@ -289,12 +297,12 @@ impl View {
         self.partitions.iter().find(|partition| partition.topic == topic && partition.index == index)
     }
 
-    /// Returns the number of partitions that a node leads, and the number for which it is a target replica.
+    /// Returns the number of partitions that a node leads, and the number of its replicas, including those that are leaving.
     #[must_use]
     pub fn leader_and_replica_counts(&self, node: i32) -> (usize, usize) {
         let leader_count = self.partitions.iter().filter(|partition| partition.leader == Some(node)).count();
         let replica_count =
-            self.partitions.iter().filter(|partition| partition.target().contains(&node)).count();
+            self.partitions.iter().filter(|partition| partition.replicas.contains(&node)).count();
         (leader_count, replica_count)
     }
 }
