@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::broker::{Broker, Options};
+use crate::cluster::Cluster;
 use crate::program::run;
 
 /// Name of the data directory inside an archive.
@@ -44,4 +45,12 @@ pub fn save_fixture(commit: &str, mut broker: Broker) {
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(archive_path(commit)).arg("--transform").arg(rename).arg("-C").arg(parent).arg(name);
     run("tar", &mut tar);
+}
+
+/// Kills the nodes and archives their data directories, to be unpacked in the directory of another cluster.
+pub fn save_cluster_fixture(commit: &str, mut cluster: Cluster) {
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    let mut tar = Command::new("tar");
+    tar.arg("-czf").arg(archive_path(commit)).arg("-C").arg(cluster.directory());
+    run("tar", tar.args(cluster.ids().iter().map(|id| format!("node{id}/data"))));
 }

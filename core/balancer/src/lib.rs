@@ -187,6 +187,7 @@ impl Balancer {
             self.plan = plan;
         } else {
             (self.plan.hints, self.plan.summary.problems) = (plan.hints, plan.summary.problems);
+            self.plan.summary.notes = plan.summary.notes;
         }
     }
 

@@ -134,8 +134,9 @@ impl<'a> Model<'a> {
     }
 }
 
+/// The new replica of a cancelled copy is still listed for a moment, but has no vote.
 pub(crate) fn has_quorum(snapshot: &Snapshot, view: &PartitionView) -> bool {
-    view.in_sync.iter().filter(|node| !snapshot.fenced.contains(node)).count() > view.replicas.len() / 2
+    view.in_sync.iter().filter(|node| !snapshot.fenced.contains(node)).count() > view.target().len() / 2
 }
 
 /// Returns the goals for which the state of its replicas lets a partition move.

@@ -89,6 +89,7 @@ pub(crate) struct Moves {
     pub(crate) plan: u64,
     pub(crate) is_by_command: bool,
     completed_count: usize,
+    stop_count: u64,
     queue: Vec<Step>,
     running: BTreeMap<PartitionKey, Running>,
     /// The time of the last start of a move.
@@ -114,6 +115,7 @@ impl Moves {
     }
 
     pub(crate) fn stop(&mut self) {
+        self.stop_count += 1;
         self.drop_queue();
         self.running.values_mut().for_each(|one| one.cancellation = Some(TURNED_OFF));
     }
@@ -280,7 +282,12 @@ impl Moves {
                 self.started_at_ms = now_ms;
             }
         }
-        for one in self.running.values_mut().filter(|one| one.step.shown.reason >= Reason::Load) {
+        // Whatever its reason was, a move off a dead node is a rebuild, and one off a node that has returned is not.
+        let can_wait = |step: &Step| {
+            (step.shown.reason >= Reason::Load || step.shown.reason == Reason::DeadNode)
+                && step.removed().all(|node| nodes.state(snapshot, node, now_ms) != NodeState::Dead)
+        };
+        for one in self.running.values_mut().filter(|one| can_wait(&one.step)) {
             if one.step.slots().iter().any(|slot| wanted.contains(slot)) {
                 one.cancellation = Some("cancelled, because a dead node's replicas come first");
             }
@@ -331,6 +338,7 @@ impl Moves {
         (status.running, status.recent) =
             (self.steps().map(|step| step.shown.clone()).collect(), self.recent.clone().into());
         let progress = &mut status.progress;
+        progress.stops = self.stop_count;
         (progress.plan, progress.completed, progress.remaining) =
             (self.plan, self.completed_count, self.queue.len() + self.running.len());
         status
@@ -351,7 +359,7 @@ impl Running {
         change: &mut BalancerChange,
         elections: &mut Vec<Election>,
     ) -> Option<&'static str> {
-        const OVERRULED: &str = "replaced by another reassignment";
+        const OVERRULED: &str = "cancelled or replaced by an operator";
         let Step { key, group, ref shown, ref expected } = self.step;
         let Some(view) = snapshot.partition(&key.0, key.1) else {
             return Some("ended, because the topic was deleted");

@@ -99,7 +99,7 @@ impl Model<'_> {
             let cause = match &topic.partitions[index as usize] {
                 view if !has_quorum(self.snapshot, view) => "no majority is left, so the node must return",
                 _ if self.snapshot.balancer.config.excludes(&topic.name) => "the topic is excluded",
-                view if view.in_sync.contains(&self.ids[node]) => "other nodes still reach it",
+                view if view.in_sync.contains(&self.ids[node]) => "their leaders still list it as in sync",
                 _ if partition.mobility == Mobility::Pinned => "a reassignment or a drain comes first",
                 _ => "no other healthy node has space, so add one",
             };
@@ -122,7 +122,7 @@ impl Model<'_> {
             ),
             (_, id) => format!(
                 "the disk of node {id} is, or will soon be, more than {percent} % full, and too few of its replicas can move; \
-                 remove other files from it, lower the retention, or add a node"
+                 remove other files from it, lower the retention, or add a node (to its rack, if it has one)"
             ),
         };
         plan.unmet.iter().map(text).collect()

@@ -253,16 +253,31 @@ fn the_plan_of_a_command_runs_while_it_is_off_and_can_be_stopped() {
 }
 
 #[test]
-fn a_rebuild_does_not_wait_for_other_copies() {
-    let mut fixture = Fixture::new(4);
-    fixture.set("dead.node.ms", "1000");
-    fixture.completes_copies = false;
-    let reasons = |fixture: &Fixture| Vec::from_iter(fixture.status().running.iter().map(|one| one.reason));
-    fixture.run(180);
-    assert_eq!(reasons(&fixture), [Reason::Load; 2]);
-    fixture.builder.set_broker_reachable(NodeId(2), false);
-    fixture.run(30);
-    assert_eq!(reasons(&fixture), [Reason::DeadNode; 2]);
+fn a_rebuild_waits_only_for_copies_that_replace_the_dead_node() {
+    for deaths in [[2, 3], [3, 2]] {
+        let mut fixture = Fixture::new(4);
+        fixture.set("dead.node.ms", "1000");
+        fixture.completes_copies = false;
+        fixture.run(180);
+        assert_eq!(Vec::from_iter(fixture.status().running.iter().map(|one| one.reason)), [Reason::Load; 2]);
+        for dead in deaths {
+            let rebuilds = |fixture: &Fixture| {
+                let running = fixture.status().running.into_iter().filter(|one| !one.to.contains(&dead));
+                Vec::from_iter(running.map(|one| (one.partition, one.reason)))
+            };
+            let before = rebuilds(&fixture);
+            fixture.builder.set_broker_reachable(NodeId(dead), false);
+            fixture.run(30);
+            let (after, plan) = (rebuilds(&fixture), fixture.status().plan);
+            assert!(
+                after.len() == 2 && before.iter().all(|one| after.contains(one)),
+                "{before:?}, {after:?}"
+            );
+            assert!(!plan.problems.concat().contains("no majority"), "{plan:?}");
+            fixture.builder.set_broker_reachable(NodeId(dead), true);
+            fixture.run(30);
+        }
+    }
 }
 
 #[test]

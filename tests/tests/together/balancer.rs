@@ -8,11 +8,11 @@ use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::documents::{Page, split_shell_words};
 use chronik_tests::loopdisk::LoopDisk;
-use chronik_tests::process::poll_until;
+use chronik_tests::process::{Process, poll_until};
 use chronik_tests::records::batch;
 use chronik_tests::web::Browser;
 use chronik_tests::workload::{self, Load};
-use chronik_tests::{http, lock, program};
+use chronik_tests::{http, lock, program, stored};
 use serde_json::Value;
 
 use crate::mirror_topics::run_cli;
@@ -112,18 +112,104 @@ fn the_command_does_what_the_status_suggests() {
     finish(&cluster, load);
 }
 
+/// Starts three nodes, and a fourth to which the balancer copies a partition of `t` for minutes.
+fn start_slow_copy(name: &str) -> Cluster {
+    let options = options(&[1, 2, 1]);
+    let mut cluster = Cluster::start_with(name, options.clone());
+    cluster.run_command("topic create t --partitions 2 --config retention.ms=-1");
+    (0..24).for_each(|index| _ = cluster.produce("t", index % 2, &[&"x".repeat(900_000)]));
+    cluster.run_command("cluster balancer on --config balancer.move.bytes.per.second=65536");
+    cluster.add_node(&options);
+    wait(&cluster, "a copy starts", || is_copying(&cluster));
+    cluster
+}
+
+fn is_copying(cluster: &Cluster) -> bool {
+    status(cluster)["running"][0]["bytes"].as_u64() > Some(10_000_000)
+}
+
+/// A version that stores the marks of the balancer's moves.
+const FIXTURE_COMMIT: &str = "e279eca";
+
+#[test]
+#[ignore = "regenerates the fixture; needed only for a new storage format"]
+fn on_demand_writes_the_fixture() {
+    stored::save_cluster_fixture(FIXTURE_COMMIT, start_slow_copy("balancer-fixture"));
+}
+
+#[test]
+fn a_move_stored_by_an_earlier_version_is_still_the_balancers() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::prepare("balancer-stored", options(&[1, 2, 1, 1]));
+    let _ = stored::unpack(FIXTURE_COMMIT, cluster.directory());
+    cluster.start_all();
+    wait(&cluster, "the copy continues", || is_copying(&cluster) && counts(&cluster, "t", 4).0 > 0);
+    cluster.run_command("cluster balancer off");
+    wait(&cluster, "it is cancelled", || counts(&cluster, "t", 4).0 == 0);
+}
+
+#[test]
+fn commands_wait_for_a_running_copy() {
+    let _machine = lock::machine_shared();
+    let cluster = start_slow_copy("balancer-commands");
+    let (bootstrap, copy) = (cluster.bootstrap(), status(&cluster)["running"][0].clone());
+    let [from, to] = ["from", "to"].map(|field| copy[field].as_array().unwrap());
+    let leaving = from.iter().find(|node| !to.contains(node)).unwrap();
+    for command in [format!("move-leader t {} {}", copy["partition"], to[1]), format!("drain {leaving}")] {
+        // The drain first moves the node's other replicas.
+        wait(&cluster, &command, || {
+            let (code, text) = run_cli(&bootstrap, &format!("cluster {command} --timeout 1"));
+            assert_eq!(code, 1, "{text}");
+            text.contains("reassignments are still running")
+        });
+    }
+    assert!(is_copying(&cluster) && cluster.run_command("cluster status").contains("up, draining"));
+    let log = cluster.directory().join("rebalance.log");
+    let mut rebalance = Command::new(server_binary());
+    rebalance.args(["cluster", "rebalance", "--by", "load", "-b", &bootstrap]);
+    let _rebalance = Process::start("rebalance", &mut rebalance, &log).unwrap();
+    let has_printed = |text| std::fs::read_to_string(&log).unwrap().contains(text);
+    wait(&cluster, "the rebalance waits", || has_printed("earlier move"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.run_command(&format!("cluster drain {leaving}")));
+        cluster.run_command("cluster balancer off");
+    });
+    wait(&cluster, "the rebalance ends", || has_printed("stopped by"));
+    wait(&cluster, "the node is empty", || counts(&cluster, "t", leaving.as_i64().unwrap() as i32).0 == 0);
+}
+
+#[test]
+fn an_operators_throttle_does_not_slow_the_balancers_copies() {
+    let _machine = lock::machine_shared();
+    let options = options(&[1, 1, 1]).kafka("leader.replication.throttled.rate", "1000");
+    let mut cluster = Cluster::start_with("balancer-throttle", options.clone());
+    cluster.run_command("topic create slow --partitions 3 --config leader.replication.throttled.replicas=*");
+    cluster.run_command("topic create t --partitions 9");
+    for (topic, partitions, bytes) in [("slow", 3, 900_000), ("t", 9, 300_000)] {
+        (0..6 * partitions)
+            .for_each(|index| _ = cluster.produce(topic, index % partitions, &[&"x".repeat(bytes)]));
+    }
+    cluster.add_node(&options);
+    let log = cluster.directory().join("alter.log");
+    let mut alter = Command::new(server_binary());
+    alter.args(["topic", "alter", "slow", "--replicas", "4", "-b", &cluster.bootstrap()]);
+    wait(&cluster, "the new node is up", || {
+        (1..=4).all(|node| cluster.view(node).is_some_and(|view| view.brokers.len() == 4))
+    });
+    let _alter = Process::start("alter", &mut alter, &log).unwrap();
+    wait(&cluster, "the throttled copies start", || counts(&cluster, "slow", 4).0 == 3);
+    cluster.run_command("cluster balancer on --config balancer.excluded.topics=__*");
+    wait(&cluster, "a copy completes", || {
+        counts(&cluster, "t", 4).0 > 0
+            && (1..=3).map(|node| counts(&cluster, "t", node).0).sum::<usize>() < 27
+    });
+}
+
 #[test]
 fn copies_are_throttled_outlast_their_controller_and_stop_when_it_is_turned_off() {
     let _machine = lock::machine_shared();
-    let options = options(&[1, 2, 1]);
-    let mut cluster = Cluster::start_with("balancer-off", options.clone());
-    cluster.run_command("topic create t --partitions 2");
-    (0..24).for_each(|index| _ = cluster.produce("t", index % 2, &[&"x".repeat(900_000)]));
-    cluster.run_command("cluster balancer on --config balancer.move.bytes.per.second=65536");
+    let mut cluster = start_slow_copy("balancer-off");
     let controller = cluster.view(1).unwrap().controller;
-    cluster.add_node(&options);
-    let is_copying = |cluster: &Cluster| status(cluster)["running"][0]["bytes"].as_u64() > Some(10_000_000);
-    wait(&cluster, "a copy starts", || is_copying(&cluster));
     cluster.stop(controller);
     cluster.restart(controller);
     wait(&cluster, "the next controller adopts it", || is_copying(&cluster));

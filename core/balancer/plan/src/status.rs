@@ -147,6 +147,8 @@ pub struct Progress {
     pub completed: usize,
     /// The number of moves that wait or run.
     pub remaining: usize,
+    /// The number of times that `cluster balancer off` has reached this active controller.
+    pub stops: u64,
 }
 
 impl Status {

@@ -1,6 +1,7 @@
 //! `cluster balancer` and `cluster rebalance --by load`. The active controller plans and moves, and these commands show
 //! what it does. Its plan starts no further move once the command has ended.
 
+use std::cell::Cell;
 use std::io::Write;
 use std::time::Duration;
 
@@ -164,18 +165,21 @@ pub(super) fn configure(
     }
     let is_behind =
         |status: &Status| state.is_some_and(|state| status.enabled != (state == "on")).then(String::new);
-    if controller.poll(None, &Deadline::after(4 * CONTROLLER_TIMEOUT), is_behind)?.progress.remaining > 0
-        && state == Some("off")
-    {
+    let deadline = Deadline::after(4 * CONTROLLER_TIMEOUT);
+    let before = controller.poll(None, &deadline, is_behind)?.progress;
+    if state == Some("off") {
         // The config has stopped the automatic moves. Those of a command need a further permission.
-        controller
-            .send(Some(Request::Stop))
-            .err()
-            .into_iter()
-            .for_each(|error| print_progress(&error.to_string()));
+        let is_pending = |status: &Status| (status.progress.stops == before.stops).then(String::new);
+        let stopped =
+            controller.send(Some(Request::Stop)).and_then(|_| controller.poll(None, &deadline, is_pending));
+        if let Some(error) = stopped.err().filter(|_| before.remaining > 0) {
+            print_progress(&error.to_string());
+        }
     }
     Ok(outcome)
 }
+
+const STOPPED: &str = "stopped by `cluster balancer off`";
 
 /// `cluster rebalance --by load`.
 pub(super) fn rebalance(
@@ -186,12 +190,22 @@ pub(super) fn rebalance(
 ) -> Result<Outcome, Failure> {
     let (mut controller, deadline) =
         (Controller::of(view, access), Deadline::after(Duration::from_secs(args.timeout)));
+    // The count starts again with each active controller.
+    let stops = Cell::new(u64::MAX);
+    let is_stopped = |status: &Status| {
+        stops.set(stops.get().min(status.progress.stops));
+        status.progress.stops > stops.get() && !dry_run
+    };
+    let unless_stopped = |status: Status| match is_stopped(&status) {
+        true => Err(Failure::Refused(STOPPED.into())),
+        false => Ok(status),
+    };
     loop {
         let busy = |status: &Status| {
-            (status.progress.remaining > 0 && !dry_run)
+            (!is_stopped(status) && status.progress.remaining > 0 && !dry_run)
                 .then(|| format!("waiting for {} earlier move(s)", status.progress.remaining))
         };
-        let old = controller.poll(None, &deadline, busy)?.plan.number;
+        let old = unless_stopped(controller.poll(None, &deadline, busy)?)?.plan.number;
         let planning = |Status { plan, paused, progress, .. }: &Status| match paused
             .as_ref()
             .filter(|_| plan.number == 0)
@@ -203,7 +217,7 @@ pub(super) fn rebalance(
                 .then(String::new),
         };
         let Status { plan, progress, .. } =
-            controller.poll(Some(Request::PlanAfter(old)), &deadline, planning)?;
+            unless_stopped(controller.poll(Some(Request::PlanAfter(old)), &deadline, planning)?)?;
         if progress.plan == plan.number {
             print_progress(&format!(
                 "this plan is already running; {} move(s) are completed",
@@ -231,7 +245,9 @@ pub(super) fn rebalance(
         if status.progress.plan == plan.number {
             let moved = status.progress.completed;
             text += &format!("{moved} of {count} move(s) completed\n");
-            if moved < count {
+            if moved < count && is_stopped(&status) {
+                text += &format!("{STOPPED}\n");
+            } else if moved < count {
                 text += &format!(
                     "stopped, because {}; run the command again\n",
                     printable(status.paused.as_deref().unwrap_or("the cluster has changed"))
