@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use chronik_net::codec::ErrorCode;
-use chronik_tests::broker::server_binary;
+use chronik_tests::broker::{bench_binary, server_binary};
 use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::documents::{Page, split_shell_words};
 use chronik_tests::loopdisk::LoopDisk;
@@ -286,8 +286,13 @@ fn four_nodes_balance_themselves_through_growth_a_small_disk_and_a_lost_node() {
 #[test]
 #[ignore = "measures: run it by name"]
 fn on_demand_produce_latency_during_moves() {
-    use chronik_tests::broker::bench_binary;
     let _machine = lock::machine_exclusive();
+    for (rate, backoff_ms) in [(500, 1), (2_000, 1), (2_000, 100)] {
+        measure_moves(&format!("--rate-limit {rate} -X retry.backoff.ms={backoff_ms}"));
+    }
+}
+
+fn measure_moves(producer: &str) {
     let options = options(&[1, 1, 1]);
     let mut cluster = Cluster::start_with("balancer-latency", options.clone());
     let (bootstrap, file) = (cluster.bootstrap(), cluster.directory().join("result.json"));
@@ -301,24 +306,19 @@ fn on_demand_produce_latency_during_moves() {
         std::fs::read_to_string(&file).unwrap().parse::<Value>().unwrap()
     };
     cluster.run_command("topic create t --partitions 12");
-    bench("-c 2000 -n 800000 -w 0s");
+    bench("-c 2000 -n 800000 -w 0s --client native --batch-size 16384");
     cluster.add_node(&options);
-    let steady = || bench("-c 1000 --rate-limit 2000 -d 20s -w 3s");
+    let p99 = || bench(&format!("-c 1000 -d 10s -w 1s {producer}"))["latency"]["p99_ms"].clone();
     // The first run still overlaps with the writing of the backlog.
-    let before = [steady(), steady()];
-    let (during, moved) = std::thread::scope(|scope| {
-        let producer = scope.spawn(steady);
-        std::thread::sleep(Duration::from_secs(4));
-        let started_at = Instant::now();
-        cluster.run_command("cluster rebalance --by load");
-        let moved = started_at.elapsed();
-        (producer.join().unwrap(), moved)
+    let [_, before] = [p99(), p99()];
+    let during = std::thread::scope(|scope| {
+        let moves = scope.spawn(|| cluster.run_command("cluster rebalance --by load"));
+        let during = p99();
+        assert!(!moves.is_finished(), "the moves must outlast the measurement");
+        during
     });
-    let p99 = |result: &Value| result["latency"]["p99_ms"].clone();
     chronik_tests::report(&format!(
-        "p99 in ms: {} and {} before, {} during {moved:?} of moves",
-        p99(&before[0]),
-        p99(&before[1]),
-        p99(&during)
+        "{producer}: p99 of {before} ms before, {during} during and {} after the moves",
+        p99()
     ));
 }
