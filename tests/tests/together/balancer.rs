@@ -120,12 +120,20 @@ fn start_slow_copy(name: &str) -> Cluster {
     (0..24).for_each(|index| _ = cluster.produce("t", index % 2, &[&"x".repeat(900_000)]));
     cluster.run_command("cluster balancer on --config balancer.move.bytes.per.second=65536");
     cluster.add_node(&options);
-    wait(&cluster, "a copy starts", || is_copying(&cluster));
+    wait(&cluster, "a copy starts", || is_copying(&cluster) && counts(&cluster, "t", 4).0 > 0);
     cluster
 }
 
+fn large_copy(cluster: &Cluster) -> Option<Value> {
+    status(cluster)["running"]
+        .as_array()?
+        .iter()
+        .find(|one| one["bytes"].as_u64() > Some(10_000_000))
+        .cloned()
+}
+
 fn is_copying(cluster: &Cluster) -> bool {
-    status(cluster)["running"][0]["bytes"].as_u64() > Some(10_000_000)
+    large_copy(cluster).is_some()
 }
 
 /// A version that stores the marks of the balancer's moves.
@@ -152,7 +160,7 @@ fn a_move_stored_by_an_earlier_version_is_still_the_balancers() {
 fn commands_wait_for_a_running_copy() {
     let _machine = lock::machine_shared();
     let cluster = start_slow_copy("balancer-commands");
-    let (bootstrap, copy) = (cluster.bootstrap(), status(&cluster)["running"][0].clone());
+    let (bootstrap, copy) = (cluster.bootstrap(), large_copy(&cluster).unwrap());
     let [from, to] = ["from", "to"].map(|field| copy[field].as_array().unwrap());
     let leaving = from.iter().find(|node| !to.contains(node)).unwrap();
     for command in [format!("move-leader t {} {}", copy["partition"], to[1]), format!("drain {leaving}")] {

@@ -190,11 +190,12 @@ pub(super) fn rebalance(
 ) -> Result<Outcome, Failure> {
     let (mut controller, deadline) =
         (Controller::of(view, access), Deadline::after(Duration::from_secs(args.timeout)));
-    // The count starts again with each active controller.
-    let stops = Cell::new(u64::MAX);
+    // The count starts again with each active controller. Automatic moves may end before it rises.
+    let (stops, was_enabled) = (Cell::new(u64::MAX), Cell::new(false));
     let is_stopped = |status: &Status| {
         stops.set(stops.get().min(status.progress.stops));
-        status.progress.stops > stops.get() && !dry_run
+        was_enabled.set(was_enabled.get() || status.enabled);
+        (status.progress.stops > stops.get() || (was_enabled.get() && !status.enabled)) && !dry_run
     };
     let unless_stopped = |status: Status| match is_stopped(&status) {
         true => Err(Failure::Refused(STOPPED.into())),

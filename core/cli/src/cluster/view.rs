@@ -1,5 +1,5 @@
-//! The cluster as clients see it, combined from one Metadata, DescribeCluster, DescribeQuorum and
-//! ListPartitionReassignments response each.
+//! The cluster as clients see it, combined from the Metadata, DescribeCluster, DescribeQuorum and
+//! ListPartitionReassignments responses.
 //!
 //! Plain data, so that plans and tables can be computed without a network.
 
@@ -139,10 +139,15 @@ impl View {
         for broker in cluster.brokers.iter().filter(|broker| !broker.is_fenced) {
             client.add_address(&address(&broker.host, broker.port));
         }
-        let metadata: MetadataResponse = client.send(ApiKey::Metadata, &all_topics())?;
+        // Metadata alone would show the old and new replicas of a reassignment as if all of them stayed. So the list
+        // is read on both sides of it, in case one starts or ends meanwhile.
         let request = ListPartitionReassignmentsRequest::default().with_topics(None).with_timeout_ms(10_000);
-        let reassignments: ListPartitionReassignmentsResponse =
+        let mut reassignments: ListPartitionReassignmentsResponse =
             client.send(ApiKey::ListPartitionReassignments, &request)?;
+        let metadata: MetadataResponse = client.send(ApiKey::Metadata, &all_topics())?;
+        let later: ListPartitionReassignmentsResponse =
+            client.send(ApiKey::ListPartitionReassignments, &request)?;
+        reassignments.topics.extend(later.topics);
         let quorum: DescribeQuorumResponse = client.send(ApiKey::DescribeQuorum, &quorum_request())?;
         Ok(Self::from(&cluster, &metadata, &reassignments, &quorum))
     }
@@ -187,6 +192,7 @@ impl View {
         view
     }
 
+    /// A partition's last row counts.
     fn apply_reassignments(&mut self, reassignments: &ListPartitionReassignmentsResponse) {
         for topic in &reassignments.topics {
             for row in &topic.partitions {
@@ -198,6 +204,7 @@ impl View {
                     })
                     .ok();
                 if let Some(partition) = found.and_then(|at| self.partitions.get_mut(at)) {
+                    partition.replicas = row.replicas.iter().map(|id| id.0).collect();
                     partition.adding = row.adding_replicas.iter().map(|id| id.0).collect();
                     partition.removing = row.removing_replicas.iter().map(|id| id.0).collect();
                 }

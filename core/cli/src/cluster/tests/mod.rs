@@ -1,6 +1,7 @@
 //! Tests the client against nodes that require TLS or SASL, and its error messages when it is rejected.
 
 pub(crate) mod node;
+mod view;
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
