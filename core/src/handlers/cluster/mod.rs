@@ -105,10 +105,12 @@ fn ongoing_reassignments(
     let rows: Vec<_> = reassigning
         .filter(|(_, index)| is_requested(*index))
         .map(|(partition, index)| {
+            // The new replica of a cancelled reassignment is in both lists. Clients would take it for one that stays.
+            let adding = partition.adding.iter().filter(|replica| !partition.removing.contains(replica));
             OngoingPartitionReassignment::default()
                 .with_partition_index(index)
                 .with_replicas(partition.nodes().map(|node| BrokerId(node.0)).collect())
-                .with_adding_replicas(ids(&partition.adding))
+                .with_adding_replicas(adding.map(|replica| BrokerId(replica.node.0)).collect())
                 .with_removing_replicas(ids(&partition.removing))
         })
         .collect();
