@@ -140,6 +140,12 @@ impl Shard {
         .min()
     }
 
+    /// Returns whether WAL writes are spaced, because the machine throttles the shard.
+    #[must_use]
+    pub fn is_spacing_wal_writes(&self) -> bool {
+        self.pacing.interval_ms() > 0
+    }
+
     /// Returns when the next WAL write may start, if it is delayed.
     fn write_delayed_until_ms(&self) -> Option<u64> {
         let wal = &self.context.wal;

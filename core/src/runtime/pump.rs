@@ -387,6 +387,7 @@ impl Pump {
             store.submit(request, move |result| MailboxItem::StoreDone(id, result), deliver);
         }
         self.load.set_backlog(self.shard.borrow().backlog_percent());
+        self.load.set_throttled(self.shard.borrow().is_spacing_wal_writes());
         self.queues.submit(outputs.jobs, &self.disk, &self.helpers);
     }
 

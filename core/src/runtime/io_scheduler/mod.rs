@@ -11,7 +11,7 @@ mod disk;
 mod window;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
@@ -38,6 +38,7 @@ pub(crate) struct ShardLoad {
     busy_us: AtomicU64,
     latency_squares_sum: AtomicU64,
     backlog_percent: AtomicU64,
+    is_throttled: AtomicBool,
     /// The time that all helper threads have waited for permits. Shard 0 only.
     waited_us: AtomicU64,
 }
@@ -58,12 +59,18 @@ impl ShardLoad {
         self.backlog_percent.store(percent, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_throttled(&self, is_throttled: bool) {
+        self.is_throttled.store(is_throttled, Ordering::Relaxed);
+    }
+
     pub(crate) fn waited_us(&self) -> u64 {
         self.waited_us.load(Ordering::Relaxed)
     }
 
     fn drain_into(&self, total: &mut WalActivity) {
-        total.writes += self.writes.swap(0, Ordering::Relaxed);
+        let writes = self.writes.swap(0, Ordering::Relaxed);
+        total.writes += writes;
+        total.is_throttled |= writes > 0 && self.is_throttled.load(Ordering::Relaxed);
         total.bytes += self.bytes.swap(0, Ordering::Relaxed);
         total.busy_us += self.busy_us.swap(0, Ordering::Relaxed);
         total.latency_squares_sum += self.latency_squares_sum.swap(0, Ordering::Relaxed);

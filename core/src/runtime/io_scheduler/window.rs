@@ -35,6 +35,9 @@ const SPARSE_WAL_WRITE_GAP_US: u64 = 1_000;
 /// Pauses leave background work at least this multiple of the WAL's rate.
 const WAL_RATE_MULTIPLE_MIN: u64 = 4;
 
+/// On a throttled machine, the pauses are those of a window that is smaller by this factor.
+const THROTTLED_DIVISOR: u64 = 2;
+
 /// The WAL writes of all shards since the last adjustment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WalActivity {
@@ -45,6 +48,8 @@ pub(super) struct WalActivity {
     pub(super) latency_squares_sum: u64,
     /// The highest `Shard::backlog_percent`.
     pub(super) backlog_percent: u64,
+    /// Whether a shard has spaced its writes, because a limit on disk operations or CPU time stalls it.
+    pub(super) is_throttled: bool,
 }
 
 /// The limit on one disk's background I/O.
@@ -85,6 +90,10 @@ impl Window {
         if let Some(latency_us) = wal.latency_squares_sum.checked_div(wal.busy_us) {
             self.observe(latency_us, elapsed_us >= WAL_IDLE_THRESHOLD_US);
         }
+        // Spaced writes miss most stalls, so their latency would let background work take what the spacing saves.
+        if wal.is_throttled {
+            self.latency_limit_bytes = BYTES_MIN;
+        }
         self.wal_bytes_per_ms = wal.bytes * 1_000 / elapsed_us.max(1);
         let traffic_floor_bytes =
             (wal.bytes * WAL_WRITES_MIN / wal.writes.max(1)).max(self.wal_bytes_per_ms * WAL_TRAFFIC_MS);
@@ -98,9 +107,13 @@ impl Window {
         self.bytes = self.latency_limit_bytes.max(self.guaranteed_bytes);
         // A disk with a volatile cache completes pieces at once and leaves their cost to the next sync. If syncs are
         // far apart, only pauses limit that cost.
-        let needs_pauses = wal.writes * SPARSE_WAL_WRITE_GAP_US < elapsed_us && self.is_lightly_loaded();
-        self.paced_bytes =
-            if needs_pauses { self.latency_limit_bytes.max(backlog_floor_bytes) } else { self.bytes };
+        let is_sparse = wal.is_throttled || wal.writes * SPARSE_WAL_WRITE_GAP_US < elapsed_us;
+        let needs_pauses = is_sparse && self.is_lightly_loaded();
+        self.paced_bytes = match (needs_pauses, wal.is_throttled) {
+            (false, _) => self.bytes,
+            (true, false) => self.latency_limit_bytes.max(backlog_floor_bytes),
+            (true, true) => backlog_floor_bytes / THROTTLED_DIVISOR,
+        };
     }
 
     fn observe(&mut self, latency_us: u64, was_background_idle: bool) {
@@ -166,7 +179,7 @@ mod tests {
             bytes: 40 << 10,
             busy_us,
             latency_squares_sum: busy_us * latency_us,
-            backlog_percent: 0,
+            ..WalActivity::default()
         }
     }
 
@@ -217,6 +230,18 @@ mod tests {
         let mut window = window_with_baseline(200);
         window.adjust(ADJUST_INTERVAL_US, WalActivity { bytes: 10 * ADJUST_INTERVAL_US, ..writes(2_000) });
         assert_eq!(window.pause_us(3_000), 9_000);
+    }
+
+    #[test]
+    fn fast_writes_of_a_throttled_shard_do_not_grow_the_window_but_its_backlog_does() {
+        let mut window = window_with_baseline(200);
+        let spaced = WalActivity { is_throttled: true, ..writes(200) };
+        (0..1_000).for_each(|_| window.adjust(ADJUST_INTERVAL_US, spaced));
+        assert_eq!((window.admits(1), window.pause_us(100)), (false, 700));
+        window.adjust(ADJUST_INTERVAL_US, WalActivity { backlog_percent: 100, ..spaced });
+        assert!(!window.is_limited(), "{window:?}");
+        run(&mut window, |_| 200);
+        assert!(!window.is_limited(), "the window grows again without throttling: {window:?}");
     }
 
     #[test]
