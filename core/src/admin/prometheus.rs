@@ -213,7 +213,7 @@ fn shards(families: &mut Families, view: &NodeView, replies: &Replies) {
     add_seconds_per_shard(families, view, |metrics| &metrics.busy_us);
     families.counter(
         "chronik_wal_spaced_writes_total",
-        "WAL writes that were spaced apart because a limit on CPU time or disk operations stalled the shard.",
+        "WAL writes that were spaced apart because a busy or throttled CPU or disk repeatedly stalled the shard.",
     );
     add_per_shard(families, view, |metrics| &metrics.wal_writes_spaced);
     families

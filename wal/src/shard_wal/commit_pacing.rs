@@ -15,6 +15,9 @@ const SAMPLE_MS: u64 = 100;
 /// Number of WAL writes in which producers catch up after a stall.
 const CATCH_UP_WRITES: u64 = 4;
 
+/// Number of intervals by which spacing delays the count of records. That is not a fall of their rate.
+const LAG_INTERVALS: u64 = 3;
+
 /// A WAL write that takes this long has stalled.
 const STALL_MS: u64 = 5;
 
@@ -75,6 +78,7 @@ struct Spacing {
 pub struct CommitPacing {
     /// When the last WAL write began.
     pub write_started_ms: u64,
+    write_done_ms: u64,
     sample_from_ms: u64,
     sample: Sample,
     /// Number of WAL writes since the last stall.
@@ -103,8 +107,10 @@ impl CommitPacing {
         self.sample.writes += 1;
         self.sample.longest_write_ms = self.sample.longest_write_ms.max(now_ms - self.write_started_ms);
         self.sample.elapsed_ms = now_ms - self.sample_from_ms;
+        // A limit on CPU time also stalls the shard between two writes.
+        let gap_ms = now_ms - std::mem::replace(&mut self.write_done_ms, now_ms);
         self.writes_since_stall =
-            if now_ms - self.write_started_ms < STALL_MS { self.writes_since_stall + 1 } else { 0 };
+            if gap_ms < STALL_MS + self.interval_ms() { self.writes_since_stall + 1 } else { 0 };
         // Just after a stall, the records that it held up are not counted yet.
         let periods =
             if self.writes_since_stall < CATCH_UP_WRITES { 4 } else { 1 + u64::from(self.spacing.is_some()) };
@@ -151,7 +157,8 @@ impl CommitPacing {
 
     fn reevaluate_spacing(&mut self, spacing: Spacing, sample: Sample, now_ms: u64) {
         let spaced_total = spacing.spaced_total.plus(sample);
-        if spaced_total.rate_percent_of(spacing.baseline) < 95 {
+        let elapsed_ms = spaced_total.elapsed_ms.saturating_sub(LAG_INTERVALS * spacing.interval_ms);
+        if (Sample { elapsed_ms, ..spaced_total }).rate_percent_of(spacing.baseline) < 95 {
             self.backoff_ms = (self.backoff_ms * 2).clamp(SAMPLE_MS, BACKOFF_MS_MAX);
             self.retry_at_ms = now_ms + self.backoff_ms;
         } else if spaced_total.elapsed_ms < INTERVAL_TTL_MS
@@ -164,6 +171,8 @@ impl CommitPacing {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
 
     #[derive(Default)]
@@ -198,6 +207,30 @@ mod tests {
         for budget in [15, 40, 85] {
             let (_, stalls) = Simulation::default().run_one_minute(budget, |waited_ms| 20 * waited_ms);
             assert!(stalls < 60, "{stalls} of 600 periods stalled with {budget} writes in each");
+        }
+    }
+
+    /// Models a CPU quota, which also pauses the shard between writes, and a client whose records lag behind by some
+    /// writes, because it has few requests in flight.
+    #[test]
+    fn a_fixed_rate_stays_spaced_although_its_records_are_counted_late() {
+        for (budget, lag, in_write_every) in
+            [(15, 1, 1), (30, 2, 1), (30, 1, 2), (30, 2, 3), (60, 2, 2), (85, 2, 3)]
+        {
+            let (mut pacing, mut lagging) = (CommitPacing::default(), VecDeque::from(vec![0; lag]));
+            let (mut now_ms, mut period, mut used, mut stalls) = (0, 0, 0, 0);
+            while now_ms < 60_000 {
+                now_ms = now_ms.max(pacing.write_started_ms + pacing.interval_ms());
+                (used, period) = (if period == now_ms / 100 { used + 1 } else { 1 }, now_ms / 100);
+                let resumes_ms = if used > budget { (period + 1) * 100 } else { now_ms };
+                stalls += u64::from(used > budget);
+                let started_ms = if period % in_write_every == 0 { now_ms } else { resumes_ms };
+                lagging.push_back(started_ms - std::mem::replace(&mut pacing.write_started_ms, started_ms));
+                now_ms = resumes_ms + 1;
+                pacing.write_done(now_ms);
+                pacing.record_committed(20 * lagging.pop_front().unwrap());
+            }
+            assert!(stalls < 60, "{stalls} of 600 periods stalled: {budget}, {lag}, {in_write_every}");
         }
     }
 
