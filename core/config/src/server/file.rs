@@ -5,6 +5,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::settings::Settings;
 use super::{Origin, ServerConfigError};
+use crate::suggest::nearest;
 
 /// Reads the node file into the settings.
 pub(super) fn read(path: &str, text: &str, settings: &mut Settings) -> Result<(), ServerConfigError> {
@@ -50,7 +51,10 @@ impl Source<'_> {
             let key = if prefix.is_empty() { name_text.to_owned() } else { format!("{prefix}.{name_text}") };
             match value.get_ref() {
                 DeValue::Table(inner) => {
-                    if key == "authorization" {
+                    // An empty table enables ACLs, so a misspelling of its name must be reported as an unknown key.
+                    if key == "authorization"
+                        || (inner.is_empty() && nearest(&key, ["authorization"]).is_some())
+                    {
                         settings.put(&key, "", self.origin(byte_offset));
                     }
                     self.read_table(&key, inner, settings)?;

@@ -107,6 +107,8 @@ fn each_error_is_one_line_with_location_problem_and_fix() {
     let lines = [
         ("nod_id = 1", "node.toml:1: unknown key nod_id; did you mean node_id?"),
         ("\n[bind]\nkafak = \"a:1\"", "node.toml:3: unknown key bind.kafak; did you mean bind.kafka?"),
+        ("[authorisation]", "node.toml:1: unknown key authorisation; did you mean authorization?"),
+        ("[Authorization]", "node.toml:1: unknown key Authorization; did you mean authorization?"),
         ("node_id = -1", "node.toml:1: node_id = -1: must be a whole number from 0 to 2147483647"),
         ("shards = 0", "node.toml:1: shards = 0: must be a whole number from 1 to 256"),
         (
