@@ -128,7 +128,6 @@ impl Mirrors {
 
     /// Records that the node file could not be reloaded, so that the `mirror` commands say so.
     pub fn reload_failed(&self, error: String) {
-        tracing::warn!(error, "cannot reload [mirrors] from the node file");
         *lock(&self.reload_error) = Some(error);
     }
 

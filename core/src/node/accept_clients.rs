@@ -171,7 +171,10 @@ impl NoticeHandler<'_> {
         });
         match configs.and_then(|configs| Sources::read(&configs)) {
             Ok(sources) => self.mirrors.0.configure(sources, &self.mirrors.1),
-            Err(error) => self.mirrors.0.reload_failed(error),
+            Err(error) => {
+                tracing::warn!(error, "cannot reload [mirrors] from the node file");
+                self.mirrors.0.reload_failed(error);
+            }
         }
     }
 
