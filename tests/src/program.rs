@@ -1,6 +1,7 @@
 //! Runs a scenario of a client program and fails the test if the scenario fails.
 
 use std::io::Read;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -10,12 +11,24 @@ use crate::{paths, toolchain, toolchain::Toolchain};
 /// Time after which a scenario is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The JVM options with which short programs on few cores are fastest.
+pub const JVM_QUICK_START: &str =
+    concat!("@", env!("CARGO_MANIFEST_DIR"), "/clients/java/quick-start.options");
+
 /// Returns a command that runs the Python program `file` in `tests/clients/python`.
 #[must_use]
 pub fn python(file: &str) -> Command {
-    let mut command = Command::new(toolchain::python());
+    let mut command = with_bytecode_cache(&toolchain::python());
     command.arg("-W").arg("ignore").arg(paths::client_source("python").join(file));
-    command.env("PYTHONDONTWRITEBYTECODE", "1");
+    command
+}
+
+/// Returns a command for which Python caches compiled modules in the clients' directory.
+#[must_use]
+pub fn with_bytecode_cache(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_remove("PYTHONDONTWRITEBYTECODE");
+    command.env("PYTHONPYCACHEPREFIX", paths::clients_directory().join("bytecode"));
     command
 }
 
@@ -31,8 +44,9 @@ pub fn java() -> Command {
 #[must_use]
 pub fn java_class(class: &str) -> Command {
     let mut command = Command::new("java");
-    // For short programs on few cores, the C1 compiler and the serial collector are fastest.
-    command.args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dlog4j2.level=ERROR"]);
+    command.args(["-Xmx256m", JVM_QUICK_START, "-Dlog4j2.simplelogLevel=ERROR"]);
+    // The full logger takes a sixth of a short program's time to start.
+    command.arg("-Dlog4j2.loggerContextFactory=org.apache.logging.log4j.simple.SimpleLoggerContextFactory");
     command.args(["-cp", &toolchain::java_classes(), class]);
     command
 }
@@ -41,7 +55,7 @@ pub fn java_class(class: &str) -> Command {
 #[must_use]
 pub fn java_service(class: &str) -> Command {
     let mut command = Command::new("java");
-    command.args(["-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dlog4j2.level=WARN"]);
+    command.args(["-Xmx384m", JVM_QUICK_START, "-Dlog4j2.level=WARN"]);
     command.args(["-cp", &toolchain::connect_libraries(), class]);
     command
 }

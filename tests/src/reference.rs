@@ -1,6 +1,5 @@
 //! Runs Apache Kafka from its Maven artifacts. The client programs were written against Kafka, and the
-//! benchmarks compare chronik with it. Only one Kafka cluster runs at a time. It has a small heap, except in
-//! benchmarks.
+//! benchmarks compare chronik with it. It has a small heap, except in benchmarks.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,8 +8,9 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::process::{Process, free_port};
+use crate::program::JVM_QUICK_START;
 use crate::wire::Connection;
-use crate::{lock, paths, toolchain};
+use crate::{paths, toolchain};
 
 /// Time limit for startup. A JVM starts slowly on two busy cores.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -65,7 +65,7 @@ const PRODUCTION_JVM_OPTIONS: [&str; 9] = [
     "-Djava.awt.headless=true",
 ];
 /// JVM options that are sufficient for tests and start quickly.
-const SMALL_JVM_OPTIONS: [&str; 4] = ["-Xms256m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
+const SMALL_JVM_OPTIONS: [&str; 3] = ["-Xms256m", "-Xmx512m", JVM_QUICK_START];
 
 /// A running Apache Kafka cluster of one or three nodes, each a combined broker and controller.
 #[derive(Debug)]
@@ -74,7 +74,6 @@ pub struct ReferenceKafka {
     directory: TempDir,
     libraries: String,
     jvm_options: &'static [&'static str],
-    _lock: lock::Guard,
 }
 
 /// One Kafka node.
@@ -130,11 +129,10 @@ impl ReferenceKafka {
         jvm_options: &'static [&'static str],
         configs: &[(&str, &str)],
     ) -> Self {
-        let guard = lock::acquire("reference-kafka");
         let directory = paths::scratch("reference-kafka");
         let ports: Vec<(u16, u16)> = (0..count).map(|_| (free_port(), free_port())).collect();
         let nodes = ports.iter().map(|(port, _)| Node { process: None, port: *port }).collect();
-        let mut kafka = Self { nodes, directory, libraries, jvm_options, _lock: guard };
+        let mut kafka = Self { nodes, directory, libraries, jvm_options };
         for number in 1..=count {
             let node_dir = kafka.node_directory(number);
             std::fs::create_dir_all(&node_dir).expect("a node's directory can be created");
@@ -271,13 +269,7 @@ fn write_configs(
 
 fn format_storage(libraries: &str, directory: &Path, properties: &Path, ports: &[(u16, u16)]) {
     let mut command = java(libraries, directory);
-    command.args([
-        "-Xmx128m",
-        "-XX:+UseSerialGC",
-        "-XX:TieredStopAtLevel=1",
-        "kafka.tools.StorageTool",
-        "format",
-    ]);
+    command.args(["-Xmx128m", JVM_QUICK_START, "kafka.tools.StorageTool", "format"]);
     if ports.len() == 1 {
         command.arg("--standalone");
     } else {

@@ -5,12 +5,11 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::process::{Process, eventually, free_port};
-use chronik_tests::program::run;
+use chronik_tests::program::{run, with_bytecode_cache};
 use chronik_tests::records::batch;
 use chronik_tests::store::{
     S3Server, StoreFault, StoreProxy, TIERED_TOPIC_CONFIGS, TIMEOUT, fast_upload_flags, wait_until_remote,
@@ -62,7 +61,7 @@ impl Emulator {
             ),
             _ => (programs.join("moto_server"), "-c server.pem -k server.key -H 127.0.0.1 -p", ""),
         };
-        let mut server = Command::new(program);
+        let mut server = with_bytecode_cache(&program);
         server
             .args(flags.split(' '))
             .arg(port.to_string())
@@ -71,7 +70,7 @@ impl Emulator {
         let process = Process::start(kind, &mut server, &directory.path().join("log")).unwrap();
         eventually("the emulator listens", 2 * TIMEOUT, || TcpStream::connect(("127.0.0.1", port)).is_ok());
         let endpoint = format!("https://127.0.0.1:{port}{path}");
-        let mut python = Command::new(programs.join("python"));
+        let mut python = with_bytecode_cache(&programs.join("python"));
         run(
             "buckets.py",
             python

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chronik_tests::broker::Broker;
 use chronik_tests::process::{Process, free_port, poll_until};
+use chronik_tests::program::JVM_QUICK_START;
 use chronik_tests::toolchain::{self, Toolchain};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths, records};
@@ -15,7 +16,7 @@ use super::{Api, schema};
 
 /// Time limit for a JVM to start a web server on two busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-const QUICK_START: [&str; 3] = ["-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
+const QUICK_START: [&str; 2] = ["-Xmx384m", JVM_QUICK_START];
 
 /// The topic in which the registry stores every change.
 const JOURNAL: &str = "kafkasql-journal";
