@@ -28,6 +28,7 @@
 )]
 
 pub mod acls;
+mod admission;
 pub mod bench_run;
 pub mod broker;
 pub mod cgroup;
@@ -43,6 +44,7 @@ mod fuzz_security;
 mod fuzz_tiered;
 pub mod groups;
 pub mod history;
+mod host;
 pub mod http;
 pub mod kubernetes;
 pub mod lock;

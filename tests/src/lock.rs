@@ -3,13 +3,14 @@
 
 use std::fs::File;
 
-use crate::paths;
+use crate::{admission, paths};
 
 /// A lock that is held until dropped.
 #[derive(Debug)]
 pub struct Guard {
     // Closing the file releases the lock.
     _file: File,
+    _permit: Option<admission::Permit>,
 }
 
 /// Waits for the lock `name`. Each call opens the file separately, so the lock excludes other threads as well
@@ -27,10 +28,10 @@ pub fn machine_exclusive() -> Guard {
 }
 
 /// Takes the machine-wide lock in shared mode. Use it in a test whose programs are mostly idle. Such tests
-/// run concurrently with each other, but not with a test that holds [`machine_exclusive`].
+/// run concurrently as far as the CPU time allows, but not with a test that holds [`machine_exclusive`].
 #[must_use]
 pub fn machine_shared() -> Guard {
-    lock_file("machine", File::lock_shared)
+    Guard { _permit: Some(admission::wait()), ..lock_file("machine", File::lock_shared) }
 }
 
 fn lock_file(name: &str, lock: impl FnOnce(&File) -> std::io::Result<()>) -> Guard {
@@ -38,5 +39,5 @@ fn lock_file(name: &str, lock: impl FnOnce(&File) -> std::io::Result<()>) -> Gua
     let file =
         File::create(&path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
     lock(&file).unwrap_or_else(|error| panic!("cannot lock {}: {error}", path.display()));
-    Guard { _file: file }
+    Guard { _file: file, _permit: None }
 }

@@ -54,12 +54,13 @@ pub fn eventually(what: &str, timeout: Duration, condition: impl FnMut() -> bool
 
 /// Waits until `condition` returns true. Returns false after `timeout`.
 pub fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + timeout;
+    let started_at = Instant::now();
     while !condition() {
-        if Instant::now() >= deadline {
+        if started_at.elapsed() >= timeout {
             return false;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        // Many conditions start a program, so a long wait checks less often.
+        std::thread::sleep((started_at.elapsed() / 20).clamp(POLL_INTERVAL, 20 * POLL_INTERVAL));
     }
     true
 }

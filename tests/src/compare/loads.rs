@@ -261,7 +261,7 @@ impl Load {
                 ..metric
             }));
         }
-        super::host::sync_disks();
+        crate::host::sync_disks();
         std::thread::sleep(PAUSE_AFTER_RUN);
         self.wait_for_partitions(side);
         metrics

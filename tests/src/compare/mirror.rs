@@ -74,7 +74,7 @@ pub(super) fn mirror_from_kafka(kind: SystemKind, plan: &Plan) -> Vec<Metric> {
     let fill_arguments = format!("{PRODUCER_ARGUMENTS} -d 600s -n {count}");
     source.create_topic(TOPIC, PARTITIONS, &[]);
     source.bench(TOPIC, &fill_arguments);
-    super::host::sync_disks();
+    crate::host::sync_disks();
 
     let mirror_maker = (kind == SystemKind::Kafka)
         .then(|| start_mirror_maker(&source_address, &target_address, directory.path()));

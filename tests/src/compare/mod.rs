@@ -25,7 +25,6 @@ mod compaction;
 mod disk;
 mod fixed_rate;
 mod groups;
-mod host;
 mod java;
 pub mod loads;
 mod mirror;

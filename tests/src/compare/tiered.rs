@@ -84,7 +84,7 @@ impl Side {
     fn upload_backlog(&mut self, scenario: &'static str, bucket: &Path, bytes: u64) -> Vec<Metric> {
         self.create_topic("backlog", 1, &[SEGMENT_SIZE_CONFIG]);
         self.fill("backlog", bytes);
-        super::host::sync_disks();
+        crate::host::sync_disks();
         let puts = |side: &Self| side.store_metric("requests_total{operation=\"put\"");
         let (initial_bucket_bytes, cpu, puts_before, started_at) =
             (bytes_below(bucket), self.cpu_seconds(), puts(self), Instant::now());
@@ -248,7 +248,7 @@ pub(super) fn measure_on_s3(kind: SystemKind, plan: &Plan) -> Vec<Metric> {
     ));
     ["beside", "local"].iter().for_each(|topic| side.create_topic(topic, 1, &[]));
     side.fill("local", bytes.min(1 << 30));
-    super::host::sync_disks();
+    crate::host::sync_disks();
     let [local, cold] = ["local", "backlog"].map(|topic| p99_during_read(&mut side, topic));
     let concurrent_scenario = "tiered, S3: producing 5,000 records per second beside a read of 100 MB/s";
     let ratio =

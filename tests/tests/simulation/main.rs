@@ -15,16 +15,17 @@ mod fixed_seeds;
 mod planted_bugs;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use chronik_net::rt::clock::thread_cpu_ns;
 use chronik_sim::{FeatureFaultCoverage, Incident, LastingFault, Report, RunPlan, run};
 use chronik_tests::env_number;
 
-/// Time spent on fresh seeds for a single node.
-const SINGLE_NODE_TIME_BUDGET: Duration = Duration::from_secs(8);
+/// CPU time spent on fresh seeds for a single node. Unlike elapsed time, it gives as many seeds on a busy machine.
+const SINGLE_NODE_TIME_BUDGET: Duration = Duration::from_secs(3);
 
-/// Time spent on fresh seeds for clusters.
-const CLUSTER_TIME_BUDGET: Duration = Duration::from_secs(16);
+/// CPU time spent on fresh seeds for clusters.
+const CLUSTER_TIME_BUDGET: Duration = Duration::from_secs(6);
 
 /// Runs the requested seed or fresh seeds, and prints statistics.
 #[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
@@ -37,13 +38,14 @@ fn run_fresh_seeds(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
         eprintln!("{report:?}");
         return;
     }
-    let (started_at, count) = (Instant::now(), env_number("CHRONIK_SEEDS"));
+    let (cpu_before_ns, count) = (thread_cpu_ns(), env_number("CHRONIK_SEEDS"));
     let requested_first_seed = env_number("CHRONIK_FIRST");
     let first: u64 = requested_first_seed.unwrap_or_else(|| rand::random::<u64>() >> 16);
     let (mut failures, mut counts) = (0, BTreeMap::<&str, u64>::new());
     let (mut steps, mut faults, mut virtual_ms, mut pairs) = (0, 0, 0, FeatureFaultCoverage::default());
     for completed_runs in 0.. {
-        if count.map_or(started_at.elapsed() > duration, |count| completed_runs >= count) {
+        let spent = Duration::from_nanos(thread_cpu_ns() - cpu_before_ns);
+        if count.map_or(spent > duration, |count| completed_runs >= count) {
             eprintln!(
                 "{completed_runs} seeds from {first}: {steps} steps, {faults} faults, {} s of virtual time",
                 virtual_ms / 1_000

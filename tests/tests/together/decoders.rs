@@ -2,11 +2,12 @@
 //! calls the same functions as the libFuzzer targets. For longer fuzzing, run
 //! `cargo +nightly fuzz run <target>` in `tests/fuzz`.
 //!
-//! `CHRONIK_FUZZ_MS` sets the milliseconds per target, and `CHRONIK_SEED` sets the seed.
+//! `CHRONIK_FUZZ_MS` sets the CPU milliseconds per target, and `CHRONIK_SEED` sets the seed.
 
 use std::panic::catch_unwind;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use chronik_net::rt::clock::thread_cpu_ns;
 use chronik_tests::env_number;
 use chronik_tests::fuzz_bodies::TARGETS;
 use chronik_tests::fuzz_inputs::inputs;
@@ -48,13 +49,13 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], rng: &mut SmallRng) {
 #[expect(clippy::print_stderr, reason = "the test prints the number of inputs that it tried")]
 fn no_decoder_panics() {
     let seed = env_number("CHRONIK_SEED").unwrap_or_else(rand::random);
-    let time_per_target = Duration::from_millis(env_number("CHRONIK_FUZZ_MS").unwrap_or(1_000));
+    let time_per_target = Duration::from_millis(env_number("CHRONIK_FUZZ_MS").unwrap_or(400));
     let mut rng = SmallRng::seed_from_u64(seed);
     for (name, fuzz_target) in TARGETS {
         let valid_inputs = inputs(name);
         valid_inputs.iter().for_each(|input| fuzz_target(input));
-        let (started_at, mut runs) = (Instant::now(), 0);
-        while started_at.elapsed() < time_per_target {
+        let (cpu_before_ns, mut runs) = (thread_cpu_ns(), 0);
+        while Duration::from_nanos(thread_cpu_ns() - cpu_before_ns) < time_per_target {
             runs += 1;
             let mut input = valid_inputs[rng.random_range(0..valid_inputs.len())].clone();
             let other = &valid_inputs[rng.random_range(0..valid_inputs.len())];

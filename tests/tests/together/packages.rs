@@ -23,9 +23,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 /// Returns the dependencies of the selected packages, each with the features it is built with.
 fn features(package_flags: &[&str]) -> BTreeSet<String> {
     let mut tree = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    tree.current_dir(paths::repository()).args(["tree", "--locked", "--prefix", "none", "--no-dedupe"]);
+    tree.current_dir(paths::repository()).args(["tree", "--locked", "--prefix", "none"]);
     tree.args(["--format", "{p} [{f}]", "--edges", "normal,build"]).args(package_flags);
-    run("cargo tree", &mut tree).lines().map(str::to_owned).collect()
+    run("cargo tree", &mut tree).lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
 #[test]

@@ -81,30 +81,37 @@ fn scrub_finds_corruption_and_one_intact_copy_repairs_it() {
 }
 
 #[test]
-fn no_record_is_lost_if_the_only_active_segment_is_removed_or_replaced_by_a_copy() {
+fn no_record_is_lost_if_the_only_active_segment_is_removed() {
+    assert_records_outlast_the_active_segment(false);
+}
+
+#[test]
+fn no_record_is_lost_if_the_only_active_segment_is_replaced_by_a_copy() {
+    assert_records_outlast_the_active_segment(true);
+}
+
+fn assert_records_outlast_the_active_segment(is_replaced: bool) {
     let _machine = lock::machine_shared();
-    for is_replaced in [false, true] {
-        let mut broker = Broker::start_with("unlinked", broker::Options::default().shards(1));
-        let mut connection = broker.connect();
-        connection.ensure_topic("orders");
-        connection.produce("orders", 0, batch(&["before"])).unwrap();
-        broker.wait_for_file("orders", 0, b"before");
-        let path = broker.first_segment("orders", 0);
-        let copy = fs::read(&path).unwrap();
-        fs::remove_file(&path).unwrap();
-        if is_replaced {
-            fs::write(&path, copy).unwrap();
-        }
-        connection.produce("orders", 0, batch(&["after"])).unwrap();
-        // More than a WAL holds, so that the node must sync the segment.
-        connection.ensure_topic("other");
-        let value = "x".repeat(20_000);
-        assert!((0..20_000).any(|_| connection.produce("other", 0, batch(&[&value])).is_err()));
-        assert!(broker.wait_for_failed_start(FORMATION_TIMEOUT).1.contains("removed or replaced the file"));
-        broker.restart();
-        let arguments = ["consume", "orders", "--from", "beginning", "--until-end", "-b", &broker.address()];
-        assert!(run_command(Command::new(server_binary()).args(arguments)).1.starts_with("before\nafter\n"));
+    let mut broker = Broker::start_with("unlinked", broker::Options::default().shards(1));
+    let mut connection = broker.connect();
+    connection.ensure_topic("orders");
+    connection.produce("orders", 0, batch(&["before"])).unwrap();
+    broker.wait_for_file("orders", 0, b"before");
+    let path = broker.first_segment("orders", 0);
+    let copy = fs::read(&path).unwrap();
+    fs::remove_file(&path).unwrap();
+    if is_replaced {
+        fs::write(&path, copy).unwrap();
     }
+    connection.produce("orders", 0, batch(&["after"])).unwrap();
+    // More than a WAL holds, so that the node must sync the segment.
+    connection.ensure_topic("other");
+    let value = "x".repeat(20_000);
+    assert!((0..20_000).any(|_| connection.produce("other", 0, batch(&[&value])).is_err()));
+    assert!(broker.wait_for_failed_start(FORMATION_TIMEOUT).1.contains("removed or replaced the file"));
+    broker.restart();
+    let arguments = ["consume", "orders", "--from", "beginning", "--until-end", "-b", &broker.address()];
+    assert!(run_command(Command::new(server_binary()).args(arguments)).1.starts_with("before\nafter\n"));
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::process::{ChildStdout, Command, Stdio};
 use serde_json::Value;
 
 use crate::compare::cpu_seconds;
-use crate::compare::host::{CpuTimes, CpuUse};
 use crate::compare::side::Side;
+use crate::host::{CpuTimes, CpuUse};
 use crate::process::Process;
 use crate::toolchain;
 

@@ -263,5 +263,5 @@ impl Scenario {
 /// Waits for a side's background work, so that it does not disturb the next run.
 fn wait_for_background_work(side: &mut Side) {
     side.wait_until_idle();
-    super::host::sync_disks();
+    crate::host::sync_disks();
 }

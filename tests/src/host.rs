@@ -10,22 +10,25 @@ const SATURATED_PERCENT: f64 = 85.0;
 
 /// The machine's CPU time since boot, in clock ticks.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct CpuTimes {
+pub(crate) struct CpuTimes {
     total: f64,
+    nice: f64,
     idle: f64,
     steal: f64,
 }
 
 /// The CPU use during a run, in percent of all cores.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct CpuUse {
-    pub(super) busy_percent: f64,
+pub(crate) struct CpuUse {
+    pub(crate) busy_percent: f64,
+    /// The part of the busy time that programs with a lowered priority have used.
+    pub(crate) nice_percent: f64,
     /// The time in which the host ran something else although this machine had work.
-    pub(super) steal_percent: f64,
+    pub(crate) steal_percent: f64,
 }
 
 impl CpuTimes {
-    pub(super) fn now() -> Self {
+    pub(crate) fn now() -> Self {
         Self::parse(&std::fs::read_to_string("/proc/stat").expect("Linux has /proc/stat"))
     }
 
@@ -33,26 +36,27 @@ impl CpuTimes {
         // user, nice, system, idle, iowait, irq, softirq, steal
         let ticks: Vec<f64> =
             stat.split_whitespace().skip(1).take(8).map(|field| field.parse().expect("a number")).collect();
-        Self { total: ticks.iter().sum(), idle: ticks[3] + ticks[4], steal: ticks[7] }
+        Self { total: ticks.iter().sum(), nice: ticks[1], idle: ticks[3] + ticks[4], steal: ticks[7] }
     }
 
-    pub(super) fn since(self, before: Self) -> CpuUse {
+    pub(crate) fn since(self, before: Self) -> CpuUse {
         let percent = |ticks: f64| ticks * 100.0 / (self.total - before.total).max(1.0);
         CpuUse {
             busy_percent: 100.0 - percent(self.idle - before.idle),
+            nice_percent: percent(self.nice - before.nice),
             steal_percent: percent(self.steal - before.steal),
         }
     }
 }
 
 impl CpuUse {
-    pub(super) fn is_saturated(self) -> bool {
+    pub(crate) fn is_saturated(self) -> bool {
         self.busy_percent >= SATURATED_PERCENT
     }
 }
 
 /// Writes all dirty pages to disk, so that they do not disturb the next run.
-pub(super) fn sync_disks() {
+pub(crate) fn sync_disks() {
     const TIMEOUT: Duration = Duration::from_secs(600);
     let status =
         Process::spawn("sync", &mut Command::new("sync")).expect("sync can be started").wait(TIMEOUT);
@@ -66,8 +70,8 @@ mod tests {
     #[test]
     fn stolen_time_counts_as_busy_and_waiting_for_the_disk_does_not() {
         let before = CpuTimes::parse("cpu  10 0 10 10 10 0 0 10 0 0\ncpu0 1");
-        let used = CpuTimes::parse("cpu  60 0 30 15 15 0 0 30 0 0\ncpu0 1").since(before);
-        assert_eq!(used, CpuUse { busy_percent: 90.0, steal_percent: 20.0 });
+        let used = CpuTimes::parse("cpu  55 5 30 15 15 0 0 30 0 0\ncpu0 1").since(before);
+        assert_eq!(used, CpuUse { busy_percent: 90.0, nice_percent: 5.0, steal_percent: 20.0 });
         assert!(used.is_saturated());
     }
 }
