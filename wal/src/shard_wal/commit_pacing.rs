@@ -40,6 +40,9 @@ const BACKOFF_MS_MAX: u64 = 6_400;
 /// After this many WAL writes without a stall, the load for which the attempts failed is over.
 const BACKOFF_RESET_WRITES: u64 = 1_000;
 
+/// After this long without a WAL write, the next one belongs to a new load.
+const NEW_LOAD_GAP_MS: u64 = 1_000;
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Sample {
     elapsed_ms: u64,
@@ -104,6 +107,10 @@ impl CommitPacing {
 
     /// Records that the last WAL write is durable.
     pub fn write_done(&mut self, now_ms: u64) {
+        let write_started_ms = self.write_started_ms;
+        if write_started_ms >= self.write_done_ms + NEW_LOAD_GAP_MS {
+            *self = Self { write_started_ms, sample_from_ms: write_started_ms, ..Self::default() };
+        }
         self.sample.writes += 1;
         self.sample.longest_write_ms = self.sample.longest_write_ms.max(now_ms - self.write_started_ms);
         self.sample.elapsed_ms = now_ms - self.sample_from_ms;
@@ -231,6 +238,21 @@ mod tests {
                 pacing.record_committed(20 * lagging.pop_front().unwrap());
             }
             assert!(stalls < 60, "{stalls} of 600 periods stalled: {budget}, {lag}, {in_write_every}");
+        }
+    }
+
+    #[test]
+    fn earlier_loads_do_not_delay_the_spacing_of_a_new_one() {
+        for is_earlier_rate_fixed in [true, false] {
+            let mut simulation = Simulation::default();
+            for _ in 0..10 {
+                simulation.run_one_minute(85, |waited_ms| {
+                    if is_earlier_rate_fixed { 20 * waited_ms.min(100) } else { 100 }
+                });
+                simulation.now_ms += 2_000;
+            }
+            let (_, stalls) = simulation.run_one_minute(85, |waited_ms| 20 * waited_ms.min(100));
+            assert!(stalls < 15, "{stalls} periods stalled; fixed rate: {is_earlier_rate_fixed}");
         }
     }
 
