@@ -21,6 +21,9 @@ const UNSCHEDULED_SYNC_BYTES_MAX: u64 = 256 << 10;
 /// A larger file is freed in steps, because a disk that discards its blocks does nothing else meanwhile.
 const UNSTEPPED_FREE_BYTES_MAX: u64 = 2 << 20;
 
+/// The size of those steps while background work is unlimited, because a producer may arrive at any time.
+const UNLIMITED_FREE_STEP_BYTES: u64 = 32 << 20;
+
 /// Number of bytes freed in place of one that is written.
 const FREED_BYTES_PER_PERMIT_BYTE: u64 = 16;
 
@@ -53,9 +56,9 @@ impl ScheduledDisk {
     }
 
     fn is_freed_in_steps(&self, path: &Path) -> bool {
-        self.is_scheduled(path)
-            && self.inner.file_len(path).is_ok_and(|len| len > UNSTEPPED_FREE_BYTES_MAX)
-            && self.scheduler.is_limited()
+        let len_max =
+            if self.scheduler.is_limited() { UNSTEPPED_FREE_BYTES_MAX } else { UNLIMITED_FREE_STEP_BYTES };
+        self.is_scheduled(path) && self.inner.file_len(path).is_ok_and(|len| len > len_max)
     }
 
     /// Frees the blocks of an unlinked file, unless a hard link or a reader still needs them. If a crash undoes the
@@ -64,7 +67,10 @@ impl ScheduledDisk {
         let mut len = if file.is_unreachable()? { file.len()? } else { 0 };
         while len > 0 {
             let permit = self.scheduler.acquire_permit();
-            len = permit.bytes.map_or(0, |bytes| len.saturating_sub(bytes * FREED_BYTES_PER_PERMIT_BYTE));
+            let step =
+                permit.bytes.map_or(UNLIMITED_FREE_STEP_BYTES, |bytes| bytes * FREED_BYTES_PER_PERMIT_BYTE);
+            // A cut within a cached page would zero its rest, which `sendfile` may have left in a socket.
+            len = (len - 1) / step * step;
             file.set_len(len)?;
         }
         Ok(())

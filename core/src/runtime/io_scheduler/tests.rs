@@ -1,8 +1,9 @@
-//! Tests of the scheduler and its disk, with the smallest window.
+//! Tests of the scheduler and its disk.
 
 use std::sync::atomic::AtomicUsize;
 
 use chronik_wal::disk::{AlignedBuffer, Disk, OpenMode, OsDisk};
+use rustix::fs::{Mode, OFlags};
 
 use super::*;
 
@@ -90,4 +91,16 @@ fn deleting_in_steps_leaves_links_readers_and_mappings_intact() {
     assert!(["kept/backup", "kept/target"].iter().all(|name| std::fs::read(path(name)).unwrap() == data));
     assert_eq!(open.len().unwrap(), data.len() as u64);
     mapping.populate(0..data.len()).unwrap();
+}
+
+#[test]
+fn a_large_file_is_freed_in_steps_while_the_wal_is_idle() {
+    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    let disk = ScheduledDisk::new(Arc::new(OsDisk), Arc::new(IoScheduler::new(1)), root.path(), root.path());
+    let path = root.path().join("file");
+    std::fs::File::create(&path).unwrap().set_len(100 << 20).unwrap();
+    // This descriptor cannot read, so it does not count as a reader.
+    let observer = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    disk.remove_file(&path).unwrap();
+    assert_eq!(rustix::fs::fstat(observer).unwrap().st_size, 0);
 }
