@@ -64,7 +64,7 @@ pub(super) struct UncachedReadTracker(OnceLock<Box<[AtomicU64]>>);
 
 impl UncachedReadTracker {
     /// Records a read of `range` in a file of `file_bytes` bytes.
-    fn record_read(&self, range: &Range<u64>, file_bytes: usize) {
+    pub(super) fn record_read(&self, range: &Range<u64>, file_bytes: usize) {
         let words = self.0.get_or_init(|| {
             let words = file_bytes.div_ceil(UNIT_BYTES).div_ceil(UNITS_PER_WORD);
             (0..words).map(|_| AtomicU64::new(0)).collect()
@@ -273,9 +273,7 @@ impl ReadRequest<'_> {
             return None;
         }
         let read_ahead = self.buffers.take_read_ahead(self.segment, &self.range);
-        let loaded = read_ahead.or_else(|| self.read(open))?;
-        self.map.uncached_reads.record_read(&self.range, self.map.len());
-        Some(loaded)
+        read_ahead.or_else(|| self.read(open))
     }
 
     fn read(&self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> Option<LoadedRange> {

@@ -223,7 +223,9 @@ impl SegmentView {
             cursor.position = end;
             cursor.offset = batch_end;
         }
-        let data = log.slice(start.unwrap_or(cursor.position)..cursor.position);
+        let batches = start.unwrap_or(cursor.position)..cursor.position;
+        log.record_read(&batches);
+        let data = log.slice(batches);
         if cursor.position == log.end() && !self.is_active {
             next_offset = next_offset.max(self.summary.next_offset);
         }

@@ -59,6 +59,14 @@ impl LogView {
         self.loaded = ReadRequest { segment, map: &self.map, buffers, range, end }.load(open);
     }
 
+    /// Counts a read of these batches if it bypassed the page cache. The requested range must not count, because
+    /// the next read requests the batch again that did not fit.
+    pub(super) fn record_read(&self, batches: &Range<u64>) {
+        if self.loaded.is_some() {
+            self.map.uncached_reads.record_read(batches, self.map.len());
+        }
+    }
+
     /// Serves a range from bytes that the caller has read.
     pub(super) fn set_loaded(&mut self, loaded: LoadedRange) {
         self.loaded = Some(loaded);

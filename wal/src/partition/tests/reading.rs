@@ -206,20 +206,23 @@ fn large_uncached_reads_bypass_the_page_cache_twice() {
 }
 
 #[test]
-fn a_batch_that_the_read_ahead_cuts_off_still_bypasses_the_page_cache() {
-    for batch_bytes in [300_000, 420_000, 560_000, 720_000, 900_000] {
+fn two_readers_bypass_the_page_cache_with_any_batch_size() {
+    for batch_bytes in [300_000, 420_000, 560_000, 680_000, 720_000, 900_000] {
         let (mut rig, mut generator) = (Rig::new(SimDisk::new(1)), EntryGenerator::new());
         rig.policy.segment_bytes = 64 << 20;
         rig.append(&(0..8).map(|_| generator.batch(1, batch_bytes)).collect::<Vec<_>>());
         let segment = &rig.log.segments[0];
         let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.summary.log_bytes, true).unwrap();
         let mapped = map.pin_range(0..segment.summary.log_bytes as usize).as_ref().as_ptr_range();
-        let mut next = 0;
-        while let Some(read) = rig.try_read(next, 1 << 20, true).map(Result::unwrap) {
-            assert!(!mapped.contains(&read.data.as_ptr()), "batch {next} of {batch_bytes} bytes");
-            next = read.next_offset.0;
+        for reader in 1..=3 {
+            let mut next = 0;
+            while let Some(read) = rig.try_read(next, 1 << 20, true).map(Result::unwrap) {
+                let is_mapped = mapped.contains(&read.data.as_ptr());
+                assert_eq!(is_mapped, reader == 3, "reader {reader}, batch {next} of {batch_bytes} bytes");
+                next = read.next_offset.0;
+            }
+            assert_eq!(next, 8);
         }
-        assert_eq!(next, 8);
     }
 }
 
