@@ -386,8 +386,8 @@ impl Pump {
             let deliver = move |item| mailbox.try_send(item).err().map(|Full(item)| item);
             store.submit(request, move |result| MailboxItem::StoreDone(id, result), deliver);
         }
-        self.load.set_backlog(self.shard.borrow().backlog_percent());
-        self.load.set_throttled(self.shard.borrow().is_spacing_wal_writes());
+        self.load
+            .set_pressure(self.shard.borrow().backlog_percent(), self.shard.borrow().is_spacing_wal_writes());
         self.queues.submit(outputs.jobs, &self.disk, &self.helpers);
     }
 

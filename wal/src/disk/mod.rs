@@ -211,6 +211,9 @@ pub trait Mapping: Send + Sync {
     /// process's memory. A later read loads them again.
     fn release(&self, range: Range<usize>);
 
+    /// Sets whether [`Self::populate`] may also start to read the pages around its range, as it does by default.
+    fn set_readahead(&self, _is_enabled: bool) {}
+
     /// Whether the mapping is empty.
     fn is_empty(&self) -> bool {
         self.len() == 0

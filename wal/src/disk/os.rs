@@ -26,9 +26,9 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use memmap2::{MmapMut, MmapOptions, MmapRaw};
+use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
@@ -46,6 +46,8 @@ const F_SETSIG: i32 = 10;
 /// Number of bytes that one `madvise` call populates. Limited so that an error or a shutdown is noticed
 /// quickly.
 const POPULATE_STEP_BYTES: usize = 1 << 20;
+/// `MADV_WILLNEED` may ignore the part of a range that exceeds the disk's readahead size, of which this is the default.
+const WILL_NEED_BYTES_MAX: usize = 128 << 10;
 
 /// The real disk.
 #[derive(Clone, Copy, Debug, Default)]
@@ -310,7 +312,7 @@ impl DiskFile for OsFile {
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
         let map = MmapOptions::new().len(len).map_raw_read_only(&self.file)?;
         let registration = Registration::new(map.as_ptr().addr(), len, &self.file);
-        Ok(Arc::new(OsMapping { _registration: registration, map }))
+        Ok(Arc::new(OsMapping { _registration: registration, map, has_readahead: Mutex::new(true) }))
     }
 
     fn is_unused(&self) -> io::Result<bool> {
@@ -341,6 +343,8 @@ struct OsMapping {
     // ORDER: dropped before the mapping.
     _registration: Registration,
     map: MmapRaw,
+    /// Locked while the kernel's setting changes, so that both agree.
+    has_readahead: Mutex<bool>,
 }
 
 impl OsMapping {
@@ -366,6 +370,16 @@ impl Mapping for OsMapping {
         self.assert_in_bounds(&range);
         let page = rustix::param::page_size();
         let mut at = range.start / page * page;
+        if !*self.has_readahead.lock().unwrap_or_else(PoisonError::into_inner) {
+            // Each page would otherwise be a disk read of its own. The loop below reports any error.
+            for start in (at..range.end).step_by(WILL_NEED_BYTES_MAX) {
+                let _ = self.map.advise_range(
+                    Advice::WillNeed,
+                    start,
+                    WILL_NEED_BYTES_MAX.min(range.end - start),
+                );
+            }
+        }
         while at < range.end {
             let end = range.end.min(at + POPULATE_STEP_BYTES);
             // SAFETY: the range lies within the mapping, and MADV_POPULATE_READ changes no byte of it.
@@ -383,6 +397,14 @@ impl Mapping for OsMapping {
             }
         }
         Ok(())
+    }
+
+    fn set_readahead(&self, is_enabled: bool) {
+        let mut has_readahead = self.has_readahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let advice = if is_enabled { Advice::Normal } else { Advice::Random };
+        if *has_readahead != is_enabled && self.map.advise(advice).is_ok() {
+            *has_readahead = is_enabled;
+        }
     }
 
     fn resident_bytes(&self, range: Range<usize>) -> usize {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use chronik_wal::disk::{DirEntry, Disk, DiskFile, FileId, Mapping, OpenMode, WritableMapping};
 
-use super::IoScheduler;
+use super::{Access, IoScheduler};
 
 /// Reads below this size, as of indexes and batch headers, are not scheduled.
 const READ_BYTES_MIN: usize = 64 << 10;
@@ -66,7 +66,7 @@ impl ScheduledDisk {
     fn free_in_steps(&self, file: &dyn DiskFile) -> io::Result<()> {
         let mut len = if file.is_unreachable()? { file.len()? } else { 0 };
         while len > 0 {
-            let permit = self.scheduler.acquire_permit();
+            let permit = self.scheduler.acquire_permit(Access::Write);
             let step =
                 permit.bytes.map_or(UNLIMITED_FREE_STEP_BYTES, |bytes| bytes * FREED_BYTES_PER_PERMIT_BYTE);
             // A cut within a cached page would zero its rest, which `sendfile` may have left in a socket.
@@ -77,7 +77,7 @@ impl ScheduledDisk {
     }
 
     fn run_with_permit<T>(&self, path: &Path, operation: impl FnOnce(&dyn Disk, &Path) -> T) -> T {
-        let _permit = self.is_scheduled(path).then(|| self.scheduler.acquire_permit());
+        let _permit = self.is_scheduled(path).then(|| self.scheduler.acquire_permit(Access::Write));
         operation(&*self.inner, path)
     }
 }
@@ -187,7 +187,9 @@ impl ScheduledFile {
         if buf.len() < READ_BYTES_MIN {
             return read(buf, position);
         }
-        for_each_chunk(&self.scheduler, position, buf.len(), |at, chunk| read(&mut buf[chunk], at))
+        for_each_chunk(&self.scheduler, Access::Read, position, buf.len(), |at, chunk| {
+            read(&mut buf[chunk], at)
+        })
     }
 }
 
@@ -195,13 +197,14 @@ impl ScheduledFile {
 /// in the file and its range within `len`. Returns the number of bytes done.
 fn for_each_chunk(
     scheduler: &IoScheduler,
+    access: Access,
     position: u64,
     len: usize,
     mut operation: impl FnMut(u64, Range<usize>) -> io::Result<usize>,
 ) -> io::Result<usize> {
     let mut done = 0;
     while done < len {
-        let (permit, at) = (scheduler.acquire_permit(), position + done as u64);
+        let (permit, at) = (scheduler.acquire_permit(access), position + done as u64);
         let end = done + permit.chunk_len(at, len - done);
         done += operation(at, done..end)?;
         if done < end {
@@ -252,7 +255,7 @@ impl DiskFile for ScheduledFile {
             IoSlice::advance_slices(&mut rest, chunk.len());
             Ok(chunk.len())
         };
-        for_each_chunk(&self.scheduler, position, total_len(slices), write).map(drop)
+        for_each_chunk(&self.scheduler, Access::Write, position, total_len(slices), write).map(drop)
     }
 
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
@@ -268,7 +271,7 @@ impl DiskFile for ScheduledFile {
     }
 
     fn punch_hole(&self, position: u64, len: u64) -> io::Result<()> {
-        let _permit = self.scheduler.acquire_permit();
+        let _permit = self.scheduler.acquire_permit(Access::Write);
         self.inner.punch_hole(position, len)
     }
 
@@ -281,7 +284,9 @@ impl DiskFile for ScheduledFile {
             |at, chunk: Range<usize>| self.inner.write_back(at, chunk.len() as u64).map(|()| chunk.len());
         // ORDER: Linux reports a lost page only once, so this error must not look like a full disk, which is retried.
         let classify = |error| if self.is_temporary { error } else { io::Error::other(error) };
-        for_each_chunk(&self.scheduler, position, len as usize, write).map(drop).map_err(classify)
+        for_each_chunk(&self.scheduler, Access::Write, position, len as usize, write)
+            .map(drop)
+            .map_err(classify)
     }
 
     fn fdatasync(&self) -> io::Result<()> {
@@ -290,7 +295,7 @@ impl DiskFile for ScheduledFile {
         if bytes > UNSCHEDULED_SYNC_BYTES_MAX && self.scheduler.is_limited() {
             self.write_back(extent.start, extent.end - extent.start)?;
         }
-        let _permit = self.scheduler.acquire_permit();
+        let _permit = self.scheduler.acquire_permit(Access::Write);
         self.inner.fdatasync()
     }
 
@@ -326,13 +331,14 @@ impl Mapping for ScheduledMapping {
     }
 
     fn populate(&self, range: Range<usize>) -> io::Result<()> {
+        self.inner.set_readahead(self.scheduler.allows_readahead());
         if !self.scheduler.is_limited() || range.len() < self.resident_bytes(range.clone()) + READ_BYTES_MIN {
             return self.inner.populate(range);
         }
         let populate = |_, chunk: Range<usize>| {
             self.inner.populate(range.start + chunk.start..range.start + chunk.end).map(|()| chunk.len())
         };
-        for_each_chunk(&self.scheduler, range.start as u64, range.len(), populate).map(drop)
+        for_each_chunk(&self.scheduler, Access::Read, range.start as u64, range.len(), populate).map(drop)
     }
 
     fn resident_bytes(&self, range: Range<usize>) -> usize {

@@ -55,11 +55,8 @@ impl ShardLoad {
         self.latency_squares_sum.fetch_add(took_us * took_us, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_backlog(&self, percent: u64) {
-        self.backlog_percent.store(percent, Ordering::Relaxed);
-    }
-
-    pub(crate) fn set_throttled(&self, is_throttled: bool) {
+    pub(crate) fn set_pressure(&self, backlog_percent: u64, is_throttled: bool) {
+        self.backlog_percent.store(backlog_percent, Ordering::Relaxed);
         self.is_throttled.store(is_throttled, Ordering::Relaxed);
     }
 
@@ -95,9 +92,17 @@ struct State {
     waiting: VecDeque<Thread>,
 }
 
+/// What a permit is for. Every operation that changes the disk is a write.
+#[derive(Clone, Copy)]
+enum Access {
+    Read,
+    Write,
+}
+
 /// The permission for one piece, or for one operation without a size. Dropping it reports the completion.
 struct Permit<'a> {
     scheduler: &'a IoScheduler,
+    access: Access,
     /// The size of the piece; `None` if there is no limit.
     bytes: Option<u64>,
     granted_at: Instant,
@@ -144,11 +149,15 @@ impl IoScheduler {
         self.lock().0.window.is_lightly_loaded()
     }
 
+    fn allows_readahead(&self) -> bool {
+        self.lock().0.window.allows_readahead()
+    }
+
     /// Blocks until the calling thread may use the disk.
-    fn acquire_permit(&self) -> Permit<'_> {
+    fn acquire_permit(&self, access: Access) -> Permit<'_> {
         let (mut state, mut now) = self.lock();
         if !state.window.is_limited() {
-            return Permit { scheduler: self, bytes: None, granted_at: now };
+            return Permit { scheduler: self, access, bytes: None, granted_at: now };
         }
         let (thread_id, requested_at) = (thread::current().id(), now);
         state.waiting.push_back(thread::current());
@@ -167,7 +176,7 @@ impl IoScheduler {
         state.in_flight_bytes += bytes;
         state.granted_at = now;
         state.wake_next();
-        Permit { scheduler: self, bytes: Some(bytes), granted_at: now }
+        Permit { scheduler: self, access, bytes: Some(bytes), granted_at: now }
     }
 }
 
@@ -209,7 +218,11 @@ impl Drop for Permit<'_> {
         let Some(bytes) = self.bytes else { return };
         let (mut state, now) = self.scheduler.lock();
         state.in_flight_bytes -= bytes;
-        let pause = Duration::from_micros(state.window.pause_us(micros(now - self.granted_at)));
+        let took_us = micros(now - self.granted_at);
+        let pause = Duration::from_micros(match self.access {
+            Access::Read => state.window.read_pause_us(took_us),
+            Access::Write => state.window.pause_us(took_us),
+        });
         state.paused_until = (state.paused_until.max(now) + pause).min(now + WAIT_MAX);
         state.wake_next();
     }

@@ -45,9 +45,27 @@ fn data_is_the_same_however_it_is_split() {
 }
 
 #[test]
+fn a_mapped_read_in_a_small_window_loads_only_its_range() {
+    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited_scheduler(), root.path(), root.path());
+    let (file, len) = (disk.open(&root.path().join("file"), OpenMode::CreateNew).unwrap(), 8 << 20);
+    file.write_past_cache_at(&[&vec![7; len]], 0).unwrap();
+    let mapping = file.map(len).unwrap();
+    assert_eq!(mapping.resident_bytes(0..len), 0, "the write bypassed the page cache");
+    for (start, end) in [(1 << 20, 2 << 20), (2 << 20, 3 << 20), ((4 << 20) - 100, 4 << 20)] {
+        mapping.populate(start..end).unwrap();
+        assert_eq!(
+            [0..1 << 20, end..len].map(|outside| mapping.resident_bytes(outside)),
+            [0, 0],
+            "{start}..{end}"
+        );
+    }
+}
+
+#[test]
 fn chunks_are_aligned_and_never_tiny() {
     let scheduler = limited_scheduler();
-    let permit = scheduler.acquire_permit();
+    let permit = scheduler.acquire_permit(Access::Write);
     let lens = [(0, 1_000), (1, 1_000), (127, 1_000), (0, 130), (0, 3)]
         .map(|(at, left)| permit.chunk_len(at << 10, left << 10) >> 10);
     assert_eq!(lens, [128, 127, 129, 130, 3]);
@@ -57,11 +75,11 @@ fn chunks_are_aligned_and_never_tiny() {
 fn an_operation_that_never_ends_starves_no_other() {
     let (scheduler, granted) = (limited_scheduler(), AtomicUsize::new(0));
     let started_at = Instant::now();
-    let _stuck = scheduler.acquire_permit();
+    let _stuck = scheduler.acquire_permit(Access::Write);
     thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
-                let _permit = scheduler.acquire_permit();
+                let _permit = scheduler.acquire_permit(Access::Write);
                 assert!(started_at.elapsed() >= WAIT_MAX, "the window was exceeded at once");
                 granted.fetch_add(1, Ordering::Relaxed);
             });

@@ -159,11 +159,26 @@ impl Window {
         in_flight_bytes == 0 || in_flight_bytes + self.chunk_bytes() <= self.bytes
     }
 
-    /// Returns the pause after a piece that took `took_us`.
-    pub(super) fn pause_us(&self, took_us: u64) -> u64 {
+    /// Returns whether the kernel may read ahead of a mapped range, which it does without pauses.
+    pub(super) fn allows_readahead(&self) -> bool {
+        self.bytes >= UNPAUSED_WINDOW_BYTES_MIN
+    }
+
+    /// Returns the longest pause after a piece that keeps background work well ahead of the WAL's rate.
+    fn spare_us(&self, took_us: u64) -> u64 {
         let period_us = self.chunk_bytes() * 1_000 / (self.wal_bytes_per_ms * WAL_RATE_MULTIPLE_MIN).max(1);
+        period_us.saturating_sub(took_us)
+    }
+
+    /// Returns the pause after a read. A reader must outrun the producers, and its lag does not grow the window.
+    pub(super) fn read_pause_us(&self, took_us: u64) -> u64 {
+        self.pause_us(took_us).min(self.spare_us(took_us))
+    }
+
+    /// Returns the pause after any other piece that took `took_us`.
+    pub(super) fn pause_us(&self, took_us: u64) -> u64 {
         let pause_us = |bytes| took_us * UNPAUSED_WINDOW_BYTES_MIN.saturating_sub(bytes) / bytes;
-        let spread_us = pause_us(self.paced_bytes).min(period_us.saturating_sub(took_us));
+        let spread_us = pause_us(self.paced_bytes).min(self.spare_us(took_us));
         pause_us(self.bytes).max(spread_us).min(ADJUST_INTERVAL_US)
     }
 }
@@ -222,6 +237,21 @@ mod tests {
                 let rate = window.chunk_bytes() / (took_us + window.pause_us(took_us));
                 assert_eq!(rate, (4 * wal_bytes_per_us).clamp(disk_bytes_per_us / 4, disk_bytes_per_us));
             }
+        }
+    }
+
+    #[test]
+    fn a_reader_outruns_the_producers_on_a_slow_disk() {
+        for (wal_bytes_per_us, is_throttled) in
+            [8, 16, 32].into_iter().flat_map(|rate| [(rate, false), (rate, true)])
+        {
+            let (mut window, took_us) = (window_with_baseline(200), 1_000);
+            let bytes = wal_bytes_per_us * ADJUST_INTERVAL_US;
+            window.adjust(ADJUST_INTERVAL_US, WalActivity { bytes, is_throttled, ..writes(5_000) });
+            let produce_us = window.chunk_bytes() / wal_bytes_per_us;
+            let write_us = took_us + window.pause_us(took_us);
+            let read_us = took_us + window.read_pause_us(took_us);
+            assert!(write_us + read_us * 3 / 2 <= produce_us, "{wal_bytes_per_us} MB/s: {window:?}");
         }
     }
 
