@@ -215,6 +215,7 @@ fn two_readers_bypass_the_page_cache_with_any_batch_size() {
         let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.summary.log_bytes, true).unwrap();
         let mapped = map.pin_range(0..segment.summary.log_bytes as usize).as_ref().as_ptr_range();
         for reader in 1..=3 {
+            rig.store.cache.buffers.discard_read_ahead(segment.files.id);
             let mut next = 0;
             while let Some(read) = rig.try_read(next, 1 << 20, true).map(Result::unwrap) {
                 let is_mapped = mapped.contains(&read.data.as_ptr());
