@@ -28,6 +28,10 @@ const STALL_REPEAT_WINDOW_MS: u64 = 500;
 const STALL_DIVISOR: u64 = 8;
 const INTERVAL_MS: RangeInclusive<u64> = 2..=16;
 
+/// A recent write must have held this many intervals of records, as it does after a stall if producers do not wait
+/// for acknowledgements. Otherwise the interval could keep their rate from rising, which no sample would show.
+const HEADROOM_INTERVALS: u64 = 2;
+
 /// Time after which an interval is dropped, to see whether it is still needed.
 const INTERVAL_TTL_MS: u64 = 15_000;
 
@@ -49,6 +53,7 @@ struct Sample {
     records: u64,
     writes: u64,
     longest_write_ms: u64,
+    largest_write_records: u64,
 }
 
 impl Sample {
@@ -58,6 +63,7 @@ impl Sample {
             records: self.records + other.records,
             writes: self.writes + other.writes,
             longest_write_ms: self.longest_write_ms.max(other.longest_write_ms),
+            largest_write_records: self.largest_write_records.max(other.largest_write_records),
         }
     }
 
@@ -84,11 +90,13 @@ pub struct CommitPacing {
     write_done_ms: u64,
     sample_from_ms: u64,
     sample: Sample,
+    /// Number of records committed since the last WAL write became durable.
+    last_write_records: u64,
     /// Number of WAL writes since the last stall.
     writes_since_stall: u64,
     previous_sample: Sample,
-    /// The end and the longest write of the last two samples with a stall, the older one first.
-    stalls: [(u64, u64); 2],
+    /// The last two samples with a stall, each after the time of its end. The older one comes first.
+    stalls: [(u64, Sample); 2],
     spacing: Option<Spacing>,
     backoff_ms: u64,
     retry_at_ms: u64,
@@ -103,6 +111,8 @@ impl CommitPacing {
     /// Counts records that have been committed.
     pub fn record_committed(&mut self, records: u64) {
         self.sample.records += records;
+        self.last_write_records += records;
+        self.sample.largest_write_records = self.sample.largest_write_records.max(self.last_write_records);
     }
 
     /// Records that the last WAL write is durable.
@@ -111,6 +121,7 @@ impl CommitPacing {
         if write_started_ms >= self.write_done_ms + NEW_LOAD_GAP_MS {
             *self = Self { write_started_ms, sample_from_ms: write_started_ms, ..Self::default() };
         }
+        self.last_write_records = 0;
         self.sample.writes += 1;
         self.sample.longest_write_ms = self.sample.longest_write_ms.max(now_ms - self.write_started_ms);
         self.sample.elapsed_ms = now_ms - self.sample_from_ms;
@@ -126,7 +137,7 @@ impl CommitPacing {
             let sample = std::mem::take(&mut self.sample);
             self.sample_from_ms = now_ms;
             if sample.longest_write_ms >= STALL_MS {
-                self.stalls = [self.stalls[1], (now_ms, sample.longest_write_ms)];
+                self.stalls = [self.stalls[1], (now_ms, sample)];
             }
             match self.spacing.take() {
                 Some(spacing) => self.reevaluate_spacing(spacing, sample, now_ms),
@@ -147,8 +158,9 @@ impl CommitPacing {
 
     fn maybe_start_spacing(&mut self, sample: Sample, now_ms: u64) {
         let previous = std::mem::replace(&mut self.previous_sample, sample);
-        let [(older_at_ms, older_ms), (_, newer_ms)] = self.stalls;
-        let (baseline, stall_ms) = (previous.plus(sample), older_ms.min(newer_ms));
+        let [(older_at_ms, older), (_, newer)] = self.stalls;
+        let (baseline, stall_ms) =
+            (previous.plus(sample), older.longest_write_ms.min(newer.longest_write_ms));
         let is_throttled = stall_ms >= STALL_MS && now_ms - older_at_ms <= STALL_REPEAT_WINDOW_MS;
         if self.writes_since_stall >= BACKOFF_RESET_WRITES {
             (self.backoff_ms, self.retry_at_ms) = (0, 0);
@@ -156,7 +168,10 @@ impl CommitPacing {
         let interval_ms = (stall_ms / STALL_DIVISOR).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
         let saves_writes = baseline.writes * interval_ms > baseline.elapsed_ms;
         let is_steady = (85..=115).contains(&sample.rate_percent_of(previous));
-        if is_throttled && saves_writes && is_steady && now_ms >= self.retry_at_ms {
+        let burst_records = baseline.plus(older).plus(newer).largest_write_records;
+        let has_headroom =
+            burst_records * baseline.elapsed_ms >= HEADROOM_INTERVALS * interval_ms * baseline.records;
+        if is_throttled && saves_writes && has_headroom && is_steady && now_ms >= self.retry_at_ms {
             self.spacing = Some(Spacing { interval_ms, baseline, spaced_total: Sample::default() });
             self.previous_sample = Sample::default();
         }
@@ -265,6 +280,27 @@ mod tests {
             }
             let (records, _) = simulation.run_one_minute(85, |_| 100);
             assert!(records >= 600 * 85 * 99, "{records}");
+        }
+    }
+
+    #[test]
+    fn a_producer_with_few_records_in_flight_can_raise_its_rate() {
+        for (in_flight, slow_rate) in [(75, 32), (75, 36), (500, 220)] {
+            let (mut pacing, mut now_ms) = (CommitPacing::default(), 0);
+            // The producer is slow at first, and stalls the shard, as a JVM does while it compiles.
+            while now_ms < 3_000 {
+                now_ms = now_ms.max(pacing.write_started_ms + pacing.interval_ms());
+                let waited_ms = now_ms - std::mem::replace(&mut pacing.write_started_ms, now_ms);
+                let is_slow = now_ms < 2_000;
+                now_ms += if is_slow && now_ms % 100 < 2 { 6 } else { 1 };
+                pacing.write_done(now_ms);
+                pacing.record_committed(if is_slow {
+                    in_flight.min(slow_rate * waited_ms)
+                } else {
+                    in_flight
+                });
+            }
+            assert_eq!(pacing.interval_ms(), 0, "{in_flight} in flight, {slow_rate} per ms at first");
         }
     }
 
