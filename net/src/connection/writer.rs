@@ -14,7 +14,7 @@ use super::reader::close_reason;
 use super::set::Counters;
 use super::shared::{CloseMode, Shared};
 use crate::rt::executor::{sleep, yield_now};
-use crate::rt::transport::{SendOutcome, Transport};
+use crate::rt::transport::{RESPONSE_BYTES_PER_YIELD, SendOutcome, Transport};
 
 /// Time for which in-flight requests may still complete after the client has closed its side. The client may
 /// have shut down only its sending half, and may still read the responses.
@@ -84,7 +84,7 @@ async fn wait_for_response(shared: &Shared) {
 
 /// Sends as much as the socket accepts, and waits if the socket is full.
 async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::io::Result<()> {
-    let (sent, outcome) = socket.send(&mut shared.out_queue.borrow_mut())?;
+    let (sent, outcome) = socket.send(&mut shared.out_queue.borrow_mut(), RESPONSE_BYTES_PER_YIELD)?;
     counters.count_sent(sent);
     shared.update_response_budget();
     if sent > 0 {

@@ -24,7 +24,7 @@ use crate::rt::clock;
 use crate::rt::event::{Event, OneShotReceiver, OneShotSender, oneshot};
 use crate::rt::executor::{sleep, yield_now};
 use crate::rt::scratch::Scratch;
-use crate::rt::transport::{SendOutcome, Transport};
+use crate::rt::transport::{BYTES_PER_YIELD, SendOutcome, Transport};
 use crate::rt::writev::OutQueue;
 
 /// The state of one connection, shared by its sending, receiving and timeout futures.
@@ -130,7 +130,8 @@ impl Session {
 
     /// Sends as much of the send buffer as the socket accepts, and waits if the socket is full.
     pub(super) async fn send(&self) -> io::Result<()> {
-        let (sent, outcome) = self.socket.send(&mut self.send_buffer.borrow_mut())?;
+        // A leader must send as much in one loop iteration as it receives from a producer.
+        let (sent, outcome) = self.socket.send(&mut self.send_buffer.borrow_mut(), BYTES_PER_YIELD)?;
         self.record_sent(sent);
         match outcome {
             SendOutcome::All => return Ok(()),
@@ -158,7 +159,7 @@ impl Session {
     pub(super) fn reject(self, rejection: &Rejection) {
         self.enqueue_control(rejection.to_frame());
         // Best effort: the connection closes even if the peer does not accept this small frame.
-        let _ = self.socket.send(&mut self.send_buffer.borrow_mut());
+        let _ = self.socket.send(&mut self.send_buffer.borrow_mut(), BYTES_PER_YIELD);
         self.socket.close_gracefully();
     }
 

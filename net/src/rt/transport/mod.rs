@@ -35,9 +35,9 @@ mod tls;
 /// bytes takes a quarter of a millisecond, but many times longer with newly allocated memory on a busy
 /// machine.
 pub(crate) const BYTES_PER_YIELD: usize = 1 << 20;
-/// Bytes sent before other tasks may run. A produce request takes several loop iterations, and waits for this
-/// much of a large fetch response in each.
-const SEND_BYTES_PER_YIELD: usize = 256 << 10;
+/// Bytes sent to a client before other tasks may run. A produce request takes several loop iterations, and waits
+/// for this much of a large fetch response in each.
+pub(crate) const RESPONSE_BYTES_PER_YIELD: usize = 256 << 10;
 /// Maximum number of bytes to encrypt per system call. It is small enough that the kernel is likely to accept
 /// all of them soon.
 const ENCRYPT_BYTES_PER_CALL: usize = 256 << 10;
@@ -243,14 +243,12 @@ impl Transport {
         self.tls.as_ref().is_some_and(|tls| !tls.borrow().unsent().is_empty())
     }
 
-    /// Sends as much of the queue as the socket accepts. Returns the number of bytes removed from the queue.
-    pub(crate) fn send(&self, queue: &mut OutQueue) -> io::Result<(usize, SendOutcome)> {
+    /// Sends as much of the queue as the socket accepts, up to about `bytes_max`. Returns the number of bytes
+    /// removed from the queue.
+    pub(crate) fn send(&self, queue: &mut OutQueue, bytes_max: usize) -> io::Result<(usize, SendOutcome)> {
         let Some(tls) = &self.tls else {
-            let sent = self
-                .socket
-                .with_descriptor(|descriptor| send_up_to(descriptor, queue, SEND_BYTES_PER_YIELD))?;
-            let partial_outcome =
-                if sent >= SEND_BYTES_PER_YIELD { SendOutcome::Yield } else { SendOutcome::Full };
+            let sent = self.socket.with_descriptor(|descriptor| send_up_to(descriptor, queue, bytes_max))?;
+            let partial_outcome = if sent >= bytes_max { SendOutcome::Yield } else { SendOutcome::Full };
             return Ok((sent, if queue.is_empty() { SendOutcome::All } else { partial_outcome }));
         };
         let mut tls = tls.borrow_mut();
@@ -271,7 +269,7 @@ impl Transport {
                 // failed.
                 return Err(io::ErrorKind::NotConnected.into());
             }
-            if consumed_bytes >= SEND_BYTES_PER_YIELD {
+            if consumed_bytes >= bytes_max {
                 return Ok((consumed_bytes, SendOutcome::Yield));
             }
             consumed_bytes += self.encrypt_and_send(&mut tls, queue)?;
