@@ -222,14 +222,24 @@ final class Tools {
         String[] sent = IntStream.range(0, 100).mapToObj(n -> "k" + n + ":line " + n).toArray(String[]::new);
         ok(lines(sent), "ConsoleProducer", "--topic", topic, "--reader-property", "parse.key=true",
                 "--reader-property", "key.separator=:");
-        String read = ok("consumer.ConsoleConsumer", "--topic", topic, "--group", group, "--from-beginning",
+        String[] member = {"--topic", topic, "--group", group, "--from-beginning",
+                "--command-property", "interceptor.classes=CommitRecorder"};
+        String read = ok("consumer.ConsoleConsumer", with(member,
                 "--max-messages", "100", "--timeout-ms", "20000", "--formatter-property", "print.key=true",
-                "--formatter-property", "key.separator=:");
+                "--formatter-property", "key.separator=:"));
         var got = read.lines().filter(line -> line.startsWith("k")).collect(Collectors.toSet());
         Checks.equal(got, java.util.Set.of(sent), "lines read by the group");
-        String again = ok("consumer.ConsoleConsumer", "--topic", topic, "--group", group, "--from-beginning",
-                "--timeout-ms", "4000");
-        Checks.check(again.lines().noneMatch(line -> line.startsWith("line")), "the group has nothing left to read:\n" + again);
+        // The client leaves a partition out of its commit while it validates the position with a new leader.
+        for (int retriesLeft = Checks.REPLICAS > 1 ? 2 : 0; ; retriesLeft--) {
+            long uncommitted = sent.length - CommitRecorder.offsetSum(topic);
+            String again = ok("consumer.ConsoleConsumer", with(member, "--timeout-ms", "4000"));
+            Checks.check(again.lines().filter(line -> line.startsWith("line")).count() <= uncommitted,
+                    "the group read more than its " + uncommitted + " uncommitted records:\n" + again);
+            if (uncommitted == 0) {
+                break;
+            }
+            Checks.check(retriesLeft > 0, "the group has not committed " + uncommitted + " records");
+        }
         Checks.step("kafka-console-producer, kafka-console-consumer with a group");
     }
 
