@@ -331,8 +331,12 @@ impl Mapping for ScheduledMapping {
     }
 
     fn populate(&self, range: Range<usize>) -> io::Result<()> {
-        self.inner.set_readahead(self.scheduler.allows_readahead());
-        if !self.scheduler.is_limited() || range.len() < self.resident_bytes(range.clone()) + READ_BYTES_MIN {
+        let (is_limited, allows_readahead) = {
+            let window = &self.scheduler.lock().0.window;
+            (window.is_limited(), window.allows_readahead())
+        };
+        self.inner.set_readahead(allows_readahead);
+        if !is_limited || range.len() < self.resident_bytes(range.clone()) + READ_BYTES_MIN {
             return self.inner.populate(range);
         }
         let populate = |_, chunk: Range<usize>| {

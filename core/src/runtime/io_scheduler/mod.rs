@@ -149,10 +149,6 @@ impl IoScheduler {
         self.lock().0.window.is_lightly_loaded()
     }
 
-    fn allows_readahead(&self) -> bool {
-        self.lock().0.window.allows_readahead()
-    }
-
     /// Blocks until the calling thread may use the disk.
     fn acquire_permit(&self, access: Access) -> Permit<'_> {
         let (mut state, mut now) = self.lock();

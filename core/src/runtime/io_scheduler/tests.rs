@@ -17,11 +17,15 @@ fn limited_scheduler() -> Arc<IoScheduler> {
     Arc::new(scheduler)
 }
 
+/// Returns a scheduled disk and a directory beside the test binary, because `O_DIRECT` needs a real disk.
+fn real_disk(scheduler: Arc<IoScheduler>) -> (ScheduledDisk, tempfile::TempDir) {
+    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    (ScheduledDisk::new(Arc::new(OsDisk), scheduler, root.path(), root.path()), root)
+}
+
 #[test]
 fn data_is_the_same_however_it_is_split() {
-    // The test binary's directory is on a real disk, as O_DIRECT requires.
-    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited_scheduler(), root.path(), root.path());
+    let (disk, root) = real_disk(limited_scheduler());
     let file = disk.open(&root.path().join("file"), OpenMode::CreateNew).unwrap();
     let data: Vec<u8> = (0..3_000_001).map(|at| (at % 251) as u8).collect();
     let ends = [0, 1, 65_535, 262_144, 700_000, 1_048_577, 2_000_000, data.len()];
@@ -46,8 +50,7 @@ fn data_is_the_same_however_it_is_split() {
 
 #[test]
 fn a_mapped_read_in_a_small_window_loads_only_its_range() {
-    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited_scheduler(), root.path(), root.path());
+    let (disk, root) = real_disk(limited_scheduler());
     let (file, len) = (disk.open(&root.path().join("file"), OpenMode::CreateNew).unwrap(), 8 << 20);
     file.write_past_cache_at(&[&vec![7; len]], 0).unwrap();
     let mapping = file.map(len).unwrap();
@@ -90,8 +93,7 @@ fn an_operation_that_never_ends_starves_no_other() {
 
 #[test]
 fn deleting_in_steps_leaves_links_readers_and_mappings_intact() {
-    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited_scheduler(), root.path(), root.path());
+    let (disk, root) = real_disk(limited_scheduler());
     let (path, data) = (|name: &str| root.path().join(name), vec![7; 5 << 20]);
     ["old", "kept"].iter().for_each(|name| std::fs::create_dir(path(name)).unwrap());
     for name in ["old/plain", "old/linked", "old/open", "old/mapped", "kept/target"] {
@@ -113,8 +115,7 @@ fn deleting_in_steps_leaves_links_readers_and_mappings_intact() {
 
 #[test]
 fn a_large_file_is_freed_in_steps_while_the_wal_is_idle() {
-    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let disk = ScheduledDisk::new(Arc::new(OsDisk), Arc::new(IoScheduler::new(1)), root.path(), root.path());
+    let (disk, root) = real_disk(Arc::new(IoScheduler::new(1)));
     let path = root.path().join("file");
     std::fs::File::create(&path).unwrap().set_len(100 << 20).unwrap();
     // This descriptor cannot read, so it does not count as a reader.

@@ -31,8 +31,8 @@ pub(crate) mod authority;
 mod tests;
 mod tls;
 
-/// Number of bytes to receive or encrypt before yielding to the shard's other tasks. Processing this many
-/// bytes takes a quarter of a millisecond, but many times longer with newly allocated memory on a busy
+/// Number of bytes to receive, or to send to another node, before yielding to the shard's other tasks. Processing
+/// this many bytes takes a quarter of a millisecond, but many times longer with newly allocated memory on a busy
 /// machine.
 pub(crate) const BYTES_PER_YIELD: usize = 1 << 20;
 /// Bytes sent to a client before other tasks may run. A produce request takes several loop iterations, and waits
