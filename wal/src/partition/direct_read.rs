@@ -5,9 +5,9 @@
 //! the next sequential read. The node keeps a limited number of these chunks. If more partitions than that
 //! are being read alternately, a read fetches only what was requested.
 //!
-//! Usually a range is read once, by one lagging consumer. A read goes through the page cache instead in these
-//! cases:
-//! - The range is read for the third time ([`UncachedReadTracker`]). It is then cached for later readers. With two
+//! Usually a range is read once, by one lagging consumer or follower. A read goes through the page cache instead
+//! in these cases:
+//! - Consumers have read the range twice ([`UncachedReadTracker`]). It is then cached for later readers. With two
 //!   readers, allocating the cache pages costs more than it saves; with three readers, it breaks even.
 //! - The bytes are already in the page cache. They are read through their mapping.
 //! - All buffers are in use. A slow client holds a buffer until its response is sent.

@@ -160,16 +160,23 @@ impl SegmentView {
     ) -> Result<ReadBatches, FilesError> {
         let mut log = self.open_log_view(disk)?;
         let cursor = self.seek(disk, |entry| entry.offset <= from)?;
+        self.load(disk, &mut log, cursor.position, max_bytes);
+        let read = self.read_at(&mut log, cursor, from..up_to, max_bytes, min_one_batch)?;
+        let end = log.end() - read.left_bytes;
+        log.record_read(&(end - read.data.len() as u64..end));
+        Ok(read)
+    }
+
+    /// Loads the bytes of one read, if it is cheaper to bypass the page cache.
+    pub(super) fn load(&self, disk: &dyn Disk, log: &mut LogView, position: u64, max_bytes: usize) {
         let open = || self.cache.reader(disk, &self.files, SegmentFileKind::Log);
-        let bytes = max_bytes.min(READ_BYTES_MAX);
-        log.load(open, self.files.id, &self.cache.buffers, cursor.position, bytes);
-        self.read_at(log, cursor, from..up_to, max_bytes, min_one_batch)
+        log.load(open, self.files.id, &self.cache.buffers, position, max_bytes.min(READ_BYTES_MAX));
     }
 
     /// Like [`Self::read`], from a position at or before the first batch.
     pub(super) fn read_at(
         &self,
-        mut log: LogView,
+        log: &mut LogView,
         mut cursor: Cursor,
         Range { start: from, end: up_to }: Range<KafkaOffset>,
         max_bytes: usize,
@@ -190,14 +197,14 @@ impl SegmentView {
             };
             let end = cursor.position + info.size_bytes as u64;
             let gap = info.base_offset.0 - cursor.offset.0;
-            let is_base_offset_wrong = self.has_wrong_base_offset(&mut log, cursor, &info);
+            let is_base_offset_wrong = self.has_wrong_base_offset(log, cursor, &info);
             let batch_end =
                 if is_base_offset_wrong { info.next_offset().plus(-gap) } else { info.next_offset() };
             if batch_end > from {
                 if batch_end > up_to {
                     // A corrupt offset delta must not look like the end of the records.
                     if start.is_none() {
-                        self.verify_batch(&mut log, cursor, &info)?;
+                        self.verify_batch(log, cursor, &info)?;
                     }
                     break;
                 }
@@ -213,7 +220,7 @@ impl SegmentView {
                 if !fits && !is_min_one_batch {
                     break;
                 }
-                match self.verify_batch(&mut log, cursor, &info) {
+                match self.verify_batch(log, cursor, &info) {
                     Ok(()) => {}
                     Err(FilesError::Damaged { .. } | FilesError::Read { .. }) if !is_first => break,
                     Err(error) => return Err(error),
@@ -223,9 +230,7 @@ impl SegmentView {
             cursor.position = end;
             cursor.offset = batch_end;
         }
-        let batches = start.unwrap_or(cursor.position)..cursor.position;
-        log.record_read(&batches);
-        let data = log.slice(batches);
+        let data = log.slice(start.unwrap_or(cursor.position)..cursor.position);
         if cursor.position == log.end() && !self.is_active {
             next_offset = next_offset.max(self.summary.next_offset);
         }
@@ -243,6 +248,7 @@ impl SegmentView {
         let mut entries: Vec<LogEntry> = Vec::new();
         let mut bytes = 0;
         let mut walk = EntryScanner::new(self, disk, from)?;
+        walk.load(disk, max_bytes);
         // The entries before any corruption are returned. The next read starts there and reports the error.
         while let Some(entry) =
             walk.next(from).or_else(|error| if entries.is_empty() { Err(error) } else { Ok(None) })?
@@ -254,6 +260,9 @@ impl SegmentView {
                 break;
             }
             entries.push(entry);
+            if walk.is_read_buffer_exhausted() {
+                break;
+            }
         }
         Ok(entries)
     }

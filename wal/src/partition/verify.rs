@@ -76,7 +76,7 @@ impl SegmentView {
             range: start..start + count as u64,
             bytes: Bytes::copy_from_slice(&buffer.as_bytes()[..count]),
         });
-        self.read_at(log, cursor, from..KafkaOffset(i64::MAX), max_bytes, true)
+        self.read_at(&mut log, cursor, from..KafkaOffset(i64::MAX), max_bytes, true)
     }
 
     fn verify_raft_file(&self, disk: &dyn Disk) -> Result<(), FilesError> {

@@ -6,7 +6,7 @@ use super::error::FilesError;
 use super::raft_log_file::NonBatchEntry;
 use super::read::{Cursor, SegmentView};
 use super::view::LogView;
-use crate::batch::BatchInfo;
+use crate::batch::{BatchInfo, HEADER_BYTES};
 use crate::disk::Disk;
 use crate::entry::{EntryKind, LogEntry};
 use crate::types::{RaftIndex, Term};
@@ -36,6 +36,23 @@ impl<'a> EntryScanner<'a> {
             non_batch_entries: &view.non_batch_entries[skipped..],
             passed_removed_count: 0,
         })
+    }
+
+    /// Loads the next batches into a read buffer, if it is cheaper to bypass the page cache.
+    pub(super) fn load(&mut self, disk: &dyn Disk, max_bytes: usize) {
+        self.view.load(disk, &mut self.log, self.cursor.position, max_bytes);
+    }
+
+    /// Returns whether the next batch ends beyond the read buffer, so that it would go through the page cache.
+    pub(super) fn is_read_buffer_exhausted(&mut self) -> bool {
+        let Cursor { position, offset, .. } = self.cursor;
+        let is_cut_off =
+            |log: &LogView, bytes: usize| !log.is_in_same_source(&(position..position + bytes as u64));
+        if self.log.is_in_same_source(&(position..self.log.end())) {
+            return false;
+        }
+        is_cut_off(&self.log, HEADER_BYTES)
+            || self.log.header(position, offset).is_ok_and(|info| is_cut_off(&self.log, info.size_bytes))
     }
 
     /// Returns the next entry at or above `from`. For a batch below `from`, only the header is read.

@@ -204,9 +204,13 @@ impl Rig {
 
     /// All entries from an index on.
     fn read_entries_from(&self, from: u64) -> Vec<LogEntry> {
+        self.read_entries_in_steps(from, 500)
+    }
+
+    fn read_entries_in_steps(&self, from: u64, max_bytes: usize) -> Vec<LogEntry> {
         let mut entries = Vec::new();
         let mut next = RaftIndex(from);
-        while let Some(job) = self.log.read_entries(next, 500) {
+        while let Some(job) = self.log.read_entries(next, max_bytes) {
             match job.run(&*self.disk) {
                 FileDone::Entries(result) => entries.extend(result.unwrap()),
                 other => panic!("{other:?}"),

@@ -152,6 +152,7 @@ fn check_large_reads(mut rig: Rig) -> Rig {
     assert!(rig.log.segment_count() > 1);
     let all = batch_bytes(&entries);
     for max_bytes in [300_000, 1 << 20, 2 << 20] {
+        assert!(rig.read_entries_in_steps(1, max_bytes) == entries, "a follower reads other entries");
         for _ in 0..2 {
             let (mut read_bytes, mut next) = (Vec::new(), 0);
             while let Some(read) = rig.try_read(next, max_bytes, true) {
@@ -205,17 +206,49 @@ fn large_uncached_reads_bypass_the_page_cache_twice() {
     assert!(!small.data.is_empty() && buffers_in_use(&rig) == 0, "small reads are left to the page cache");
 }
 
+/// Writes 8 batches of the given size. Also returns the addresses of the segment's mapping.
+fn rig_with_large_batches(batch_bytes: usize) -> (Rig, Vec<LogEntry>, std::ops::Range<*const u8>) {
+    let (mut rig, mut generator) = (Rig::new(SimDisk::new(1)), EntryGenerator::new());
+    rig.policy.segment_bytes = 64 << 20;
+    let entries: Vec<_> = (0..8).map(|_| generator.batch(1, batch_bytes)).collect();
+    rig.append(&entries);
+    let segment = &rig.log.segments[0];
+    let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.summary.log_bytes, true).unwrap();
+    let mapped = map.pin_range(0..segment.summary.log_bytes as usize).as_ref().as_ptr_range();
+    (rig, entries, mapped)
+}
+
+const LARGE_BATCH_BYTES: [usize; 6] = [300_000, 420_000, 560_000, 680_000, 720_000, 900_000];
+
+#[test]
+fn reads_for_a_follower_bypass_the_page_cache_with_any_batch_size() {
+    for batch_bytes in LARGE_BATCH_BYTES {
+        let (rig, written, mapped) = rig_with_large_batches(batch_bytes);
+        let read = rig.read_entries_in_steps(1, 1 << 20);
+        assert!(read == written, "{batch_bytes} bytes");
+        assert!(read.iter().all(|entry| !mapped.contains(&entry.data.as_ptr())), "{batch_bytes} bytes");
+    }
+}
+
+#[test]
+fn large_reads_for_a_follower_return_entries_of_all_kinds() {
+    let mut rig = Rig::new(SimDisk::new(1));
+    rig.policy.segment_bytes = 64 << 20;
+    let written = EntryGenerator::new().mixed_entries(20_000);
+    rig.append(&written);
+    for from in [1, 2, 777] {
+        let read = rig.read_entries_in_steps(from, 1 << 20);
+        assert!(read == written[from as usize - 1..], "from index {from}");
+        assert!(rig.store.cache.buffers.in_use() > 1, "the entries span several read buffers");
+    }
+}
+
 #[test]
 fn two_readers_bypass_the_page_cache_with_any_batch_size() {
-    for batch_bytes in [300_000, 420_000, 560_000, 680_000, 720_000, 900_000] {
-        let (mut rig, mut generator) = (Rig::new(SimDisk::new(1)), EntryGenerator::new());
-        rig.policy.segment_bytes = 64 << 20;
-        rig.append(&(0..8).map(|_| generator.batch(1, batch_bytes)).collect::<Vec<_>>());
-        let segment = &rig.log.segments[0];
-        let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.summary.log_bytes, true).unwrap();
-        let mapped = map.pin_range(0..segment.summary.log_bytes as usize).as_ref().as_ptr_range();
+    for batch_bytes in LARGE_BATCH_BYTES {
+        let (rig, _, mapped) = rig_with_large_batches(batch_bytes);
         for reader in 1..=3 {
-            rig.store.cache.buffers.discard_read_ahead(segment.files.id);
+            rig.store.cache.buffers.discard_read_ahead(rig.log.segments[0].files.id);
             let mut next = 0;
             while let Some(read) = rig.try_read(next, 1 << 20, true).map(Result::unwrap) {
                 let is_mapped = mapped.contains(&read.data.as_ptr());
