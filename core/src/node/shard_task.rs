@@ -26,6 +26,7 @@ use chronik_wal::recovery::write_mark;
 use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::types::WalWriteNumber;
 use chronik_wal_remote::{Store, StoreSettings};
+use chronik_wal_scheduler::SharedLoad;
 
 use super::data::ShardStart;
 use super::memory::MemoryBudget;
@@ -40,7 +41,6 @@ use crate::handlers::telemetry::Telemetry;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::runtime::helpers::{JobQueues, start_threads};
-use crate::runtime::io_scheduler::SharedLoad;
 use crate::runtime::password_thread::PasswordThread;
 use crate::runtime::peers::{Notice, PeerNetwork, Peers};
 use crate::runtime::pump::{MailboxItem, Pump, ShutdownProgress, run_mailbox};

@@ -32,6 +32,7 @@ use chronik_wal::reshard::ReshardError;
 use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::types::ShardId;
 use chronik_wal_remote::Store;
+use chronik_wal_scheduler::{IoScheduler, ScheduledDisk};
 use uuid::Uuid;
 
 use super::data::{self, DataSetup, ShardStart};
@@ -51,7 +52,6 @@ use crate::metadata::security::CredentialChange;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
-use crate::runtime::io_scheduler::{IoScheduler, ScheduledDisk};
 use crate::runtime::peers;
 use crate::runtime::peers::PeerNetwork;
 use crate::security::NodeSecurity;

@@ -3,10 +3,9 @@
 //! `pump.rs` runs the shard's steps, `wal_task.rs` performs its WAL writes, `router.rs` routes requests
 //! between connections and shards, and `peers/` holds the peer connections to other nodes. All of this runs
 //! on the shard's own thread and makes no decisions. `job_thread.rs` runs slow work of the handlers on another
-//! thread. `helpers.rs` runs the shard's jobs, whose disk I/O `io_scheduler/` paces.
+//! thread. `helpers.rs` runs the shard's jobs, whose disk I/O [`chronik_wal_scheduler`] paces.
 
 pub(crate) mod helpers;
-pub(crate) mod io_scheduler;
 pub(crate) mod job_thread;
 pub mod password_thread;
 pub(crate) mod peers;

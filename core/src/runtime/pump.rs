@@ -27,9 +27,9 @@ use chronik_wal::shard_wal::WalWrite;
 use chronik_wal::tiered::{StoreError, StoreResponse};
 use chronik_wal::types::NodeId;
 use chronik_wal_remote::Store;
+use chronik_wal_scheduler::SharedLoad;
 
 use super::helpers::JobQueues;
-use super::io_scheduler::SharedLoad;
 use super::router::{Inbound, Router};
 use super::step_budget::StepBudget;
 use super::wal_task;

@@ -16,8 +16,8 @@ use chronik_wal::disk::WalDevice;
 use chronik_wal::disk::uring::UringWalWriter;
 use chronik_wal::partition::FileCache;
 use chronik_wal::shard_wal::WalWrite;
+use chronik_wal_scheduler::SharedLoad;
 
-use super::io_scheduler::SharedLoad;
 use super::router::{Inbound, Router};
 use super::wal_writer::WalWriter;
 use crate::metrics::ShardMetrics;

@@ -119,7 +119,7 @@ fn only_a_few_files_delete_data() {
         // The functions that take a reason, and the disks below them.
         "wal/src/disk/",
         "src/node/disk.rs",
-        "src/runtime/io_scheduler/disk.rs",
+        "wal/scheduler/src/disk.rs",
         "shard/src/remote/deletions.rs",
         // `store check --delete-orphans`.
         "src/commands/store/check.rs",
@@ -135,6 +135,7 @@ fn only_a_few_files_delete_data() {
         "web/src",
         "security/src",
         "../wal/src",
+        "../wal/scheduler/src",
         "../raft/src",
     ]
     .map(|folder| sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)))

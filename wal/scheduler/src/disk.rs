@@ -28,7 +28,7 @@ const UNLIMITED_FREE_STEP_BYTES: u64 = 32 << 20;
 const FREED_BYTES_PER_PERMIT_BYTE: u64 = 16;
 
 /// The node's disk, as background work sees it.
-pub(crate) struct ScheduledDisk {
+pub struct ScheduledDisk {
     inner: Arc<dyn Disk>,
     pub(super) scheduler: Arc<IoScheduler>,
     /// The directory of the WAL, if the data directory is on another disk, where no WAL write waits.
@@ -36,12 +36,8 @@ pub(crate) struct ScheduledDisk {
 }
 
 impl ScheduledDisk {
-    pub(crate) fn new(
-        inner: Arc<dyn Disk>,
-        scheduler: Arc<IoScheduler>,
-        wal_root: &Path,
-        data_dir: &Path,
-    ) -> Self {
+    /// Wraps a disk. If the two directories are on different devices, only the WAL's files are scheduled.
+    pub fn new(inner: Arc<dyn Disk>, scheduler: Arc<IoScheduler>, wal_root: &Path, data_dir: &Path) -> Self {
         let [wal_device, data_device] =
             [wal_root, data_dir].map(|path| path.metadata().map(|metadata| metadata.dev()).ok());
         Self {

@@ -7,6 +7,8 @@
 //!
 //! Invariant: permits are granted in order, and the first in line waits at most [`WAIT_MAX`], so nothing starves.
 
+#![warn(unreachable_pub)]
+
 mod disk;
 mod window;
 
@@ -18,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::utils::CachePadded;
 
-pub(crate) use self::disk::ScheduledDisk;
+pub use self::disk::ScheduledDisk;
 use self::window::{ADJUST_INTERVAL_US, WalActivity, Window};
 
 /// Maximum time that an operation which cannot be split holds up the next one.
@@ -32,22 +34,22 @@ const LATENCY_US_MAX: u64 = 100_000;
 
 /// One shard's WAL writes since the scheduler last read them, and its backlog.
 #[derive(Debug, Default)]
-pub(crate) struct ShardLoad {
+pub struct ShardLoad {
     writes: AtomicU64,
     bytes: AtomicU64,
     busy_us: AtomicU64,
     latency_squares_sum: AtomicU64,
     backlog_percent: AtomicU64,
     is_throttled: AtomicBool,
-    /// The time that all helper threads have waited for permits. Shard 0 only.
     waited_us: AtomicU64,
 }
 
 /// A shard's handle to its counters, which share no cache line with another shard's.
-pub(crate) type SharedLoad = Arc<CachePadded<ShardLoad>>;
+pub type SharedLoad = Arc<CachePadded<ShardLoad>>;
 
 impl ShardLoad {
-    pub(crate) fn record_wal_write(&self, bytes: usize, took_us: u64) {
+    /// Counts a completed WAL write.
+    pub fn record_wal_write(&self, bytes: usize, took_us: u64) {
         let took_us = took_us.min(LATENCY_US_MAX);
         self.writes.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -55,12 +57,14 @@ impl ShardLoad {
         self.latency_squares_sum.fetch_add(took_us * took_us, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_pressure(&self, backlog_percent: u64, is_throttled: bool) {
+    /// Reports how far background work is behind, and whether the shard spaces its WAL writes.
+    pub fn set_pressure(&self, backlog_percent: u64, is_throttled: bool) {
         self.backlog_percent.store(backlog_percent, Ordering::Relaxed);
         self.is_throttled.store(is_throttled, Ordering::Relaxed);
     }
 
-    pub(crate) fn waited_us(&self) -> u64 {
+    /// Returns the time that all helper threads have waited for permits. It is 0 on all shards but the first.
+    pub fn waited_us(&self) -> u64 {
         self.waited_us.load(Ordering::Relaxed)
     }
 
@@ -77,7 +81,7 @@ impl ShardLoad {
 
 /// The scheduler of one disk.
 #[derive(Debug)]
-pub(crate) struct IoScheduler {
+pub struct IoScheduler {
     loads: Vec<SharedLoad>,
     state: Mutex<State>,
 }
@@ -109,7 +113,9 @@ struct Permit<'a> {
 }
 
 impl IoScheduler {
-    pub(crate) fn new(shard_count: u16) -> Self {
+    /// Creates a scheduler, which sets no limit until a shard reports a WAL write.
+    #[must_use]
+    pub fn new(shard_count: u16) -> Self {
         let now = Instant::now();
         let state = State {
             window: Window::default(),
@@ -123,7 +129,7 @@ impl IoScheduler {
     }
 
     /// Returns the counters of a shard.
-    pub(crate) fn shard_load(&self, shard: u16) -> SharedLoad {
+    pub fn shard_load(&self, shard: u16) -> SharedLoad {
         self.loads[usize::from(shard)].clone()
     }
 
