@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rdkafka::Offset;
 use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::Message;
 
 use crate::cli::{Client, Options};
@@ -106,8 +107,12 @@ impl RecordSource {
             }
             SourceClient::Librdkafka(consumer) => consumer,
         };
-        let Some(message) = consumer.poll(POLL_TIMEOUT).transpose().context("the consumer failed")? else {
-            return Ok(PollOutcome::Empty);
+        let message = match consumer.poll(POLL_TIMEOUT) {
+            // The client recovers from the loss of one broker, and reports another error if all are down.
+            None | Some(Err(KafkaError::MessageConsumption(RDKafkaErrorCode::BrokerTransportFailure))) => {
+                return Ok(PollOutcome::Empty);
+            }
+            Some(result) => result.context("the consumer failed")?,
         };
         let received = ReceivedRecord {
             received_ns: self.clock.now_ns(),

@@ -1,8 +1,8 @@
 //! End-to-end tests of the binary against librdkafka's built-in mock cluster.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use rdkafka::ClientConfig;
 use rdkafka::config::FromClientConfig;
@@ -166,6 +166,27 @@ fn latency_is_measured_end_to_end_while_producing() {
         assert_eq!(received, 500, "{report}");
         assert_eq!((&secondary["name"], &report["validation"]["lost"]), (&"acknowledged".into(), &0.into()));
     }
+}
+
+#[test]
+fn a_run_survives_the_loss_of_one_broker() {
+    let cluster = MockCluster::new(2).unwrap();
+    cluster.create_topic("t", 2, 2).unwrap();
+    (0..2).for_each(|partition| cluster.partition_leader("t", partition, Some(partition + 1)).unwrap());
+    let mut child = Command::new(env!("CARGO_BIN_EXE_chronik-bench"))
+        .args(["-b", &cluster.bootstrap_servers()])
+        .args("-t t -m end-to-end -d 4s -w 0s --rate-limit 200 --key-pattern random".split(' '))
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("msg/s")), "the run has not started");
+    cluster.broker_down(2).unwrap();
+    assert!(lines.any(|line| line.contains("msg/s")), "the run has ended");
+    cluster.partition_leader("t", 1, Some(1)).unwrap();
+    let rest: Vec<_> = lines.collect();
+    assert!(child.wait().unwrap().success(), "{rest:#?}");
 }
 
 #[test]
