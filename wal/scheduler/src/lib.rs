@@ -3,16 +3,16 @@
 //!
 //! A node has one scheduler. WAL writes never pass through it: a shard only adds them to counters of its own.
 //! Helper threads use a [`ScheduledDisk`], which splits their I/O into pieces and waits for a permit for each.
-//! `window.rs` decides the size and the pace of the pieces.
+//! `window.rs` decides the size and the pace of the pieces, and `queue.rs` their order.
 //!
-//! Invariant: permits are granted in order, and the first in line waits at most [`WAIT_MAX`], so nothing starves.
+//! Invariant: every thread becomes the first in line, and then waits at most [`WAIT_MAX`], so nothing starves.
 
 #![warn(unreachable_pub)]
 
 mod disk;
+mod queue;
 mod window;
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use crossbeam::utils::CachePadded;
 
 pub use self::disk::ScheduledDisk;
+use self::queue::{Access, WaitQueue};
 use self::window::{ADJUST_INTERVAL_US, WalActivity, Window};
 
 /// Maximum time that an operation which cannot be split holds up the next one.
@@ -93,14 +94,7 @@ struct State {
     paused_until: Instant,
     granted_at: Instant,
     in_flight_bytes: u64,
-    waiting: VecDeque<Thread>,
-}
-
-/// What a permit is for. Every operation that changes the disk is a write.
-#[derive(Clone, Copy)]
-enum Access {
-    Read,
-    Write,
+    waiting: WaitQueue<Thread>,
 }
 
 /// The permission for one piece, or for one operation without a size. Dropping it reports the completion.
@@ -123,7 +117,7 @@ impl IoScheduler {
             paused_until: now,
             granted_at: now,
             in_flight_bytes: 0,
-            waiting: VecDeque::new(),
+            waiting: WaitQueue::new(),
         };
         Self { loads: (0..shard_count).map(|_| SharedLoad::default()).collect(), state: Mutex::new(state) }
     }
@@ -162,9 +156,10 @@ impl IoScheduler {
             return Permit { scheduler: self, access, bytes: None, granted_at: now };
         }
         let (thread_id, requested_at) = (thread::current().id(), now);
-        state.waiting.push_back(thread::current());
+        state.waiting.push(access, thread::current());
         loop {
-            let wait = if state.waiting[0].id() == thread_id { state.required_wait(now) } else { WAIT_MAX };
+            let is_first = state.waiting.first().is_some_and(|first| first.id() == thread_id);
+            let wait = if is_first { state.required_wait(now) } else { WAIT_MAX };
             if wait.is_zero() {
                 break;
             }
@@ -172,7 +167,7 @@ impl IoScheduler {
             thread::park_timeout(wait);
             (state, now) = self.lock();
         }
-        state.waiting.pop_front();
+        state.waiting.remove_first();
         self.loads[0].waited_us.fetch_add(micros(now - requested_at), Ordering::Relaxed);
         let bytes = state.window.chunk_bytes();
         state.in_flight_bytes += bytes;
@@ -197,7 +192,7 @@ impl State {
     }
 
     fn wake_next(&self) {
-        if let Some(next) = self.waiting.front()
+        if let Some(next) = self.waiting.first()
             && (!self.window.is_limited() || self.window.admits(self.in_flight_bytes))
         {
             next.unpark();
@@ -225,6 +220,7 @@ impl Drop for Permit<'_> {
             Access::Read => state.window.read_pause_us(took_us),
             Access::Write => state.window.pause_us(took_us),
         });
+        state.waiting.charge(self.access, took_us + micros(pause));
         state.paused_until = (state.paused_until.max(now) + pause).min(now + WAIT_MAX);
         state.wake_next();
     }
