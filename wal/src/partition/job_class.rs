@@ -3,13 +3,16 @@
 
 use super::jobs::{FileJob, Work};
 
+/// A consumer is far behind if this much of a segment follows its position.
+const BACKLOG_BYTES_MIN: u64 = 256 << 10;
+
 /// A kind of job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum JobClass {
     /// Work that a request waits for and that hardly uses the disk, such as decompression.
     Request,
-    /// Reads for consumers, followers, coordinators and uploads.
+    /// Reads for followers, coordinators and uploads, and small reads for consumers.
     Read,
     /// Changes of a partition's files.
     Write,
@@ -19,6 +22,8 @@ pub enum JobClass {
     Cleanup,
     /// Compaction, scrubbing and repair, and the removal of their unused output.
     Compaction,
+    /// Reads for consumers that are far behind. Each fetch can queue dozens, which all wait for the disk.
+    Backlog,
 }
 
 impl JobClass {
@@ -38,6 +43,7 @@ impl JobClass {
             Self::Wal => "prepare",
             Self::Cleanup => "cleanup",
             Self::Compaction => "compact",
+            Self::Backlog => "backlog",
         }
     }
 }
@@ -47,6 +53,11 @@ impl FileJob {
     #[must_use]
     pub fn class(&self) -> JobClass {
         match self.0 {
+            Work::Read { ref view, from, hides_empty: true, .. }
+                if view.estimate_bytes_from(from) >= BACKLOG_BYTES_MIN =>
+            {
+                JobClass::Backlog
+            }
             Work::Read { .. } | Work::Entries { .. } | Work::OffsetForTimestamp { .. } => JobClass::Read,
             Work::Compact(_) | Work::Discard(_) | Work::Verify { .. } => JobClass::Compaction,
             Work::Unlink(_) | Work::RemoveDirectory(_) | Work::Pool(_) | Work::Release(_) => {

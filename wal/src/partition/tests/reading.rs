@@ -231,6 +231,22 @@ fn reads_for_a_follower_bypass_the_page_cache_with_any_batch_size() {
 }
 
 #[test]
+fn no_other_read_queues_behind_a_backlog() {
+    let (rig, ..) = rig_with_large_batches(100_000);
+    let consume = |from, max_bytes| rig.log.read_for_consumer(KafkaOffset(from), NO_LIMIT, max_bytes, true);
+    for (reader, job, class) in [
+        ("a consumer at the start", consume(0, 1 << 20), JobClass::Backlog),
+        ("the same with small fetches", consume(0, 1_000), JobClass::Backlog),
+        ("a consumer near the end", consume(7, 1 << 20), JobClass::Read),
+        ("a coordinator", rig.log.read(KafkaOffset(0), NO_LIMIT, 1 << 20, true), JobClass::Read),
+        ("a follower", rig.log.read_entries(RaftIndex(1), 1 << 20), JobClass::Read),
+        ("ListOffsets", rig.log.offset_for_timestamp(0, KafkaOffset(0), NO_LIMIT), JobClass::Read),
+    ] {
+        assert_eq!(job.unwrap().class(), class, "{reader}");
+    }
+}
+
+#[test]
 fn large_reads_for_a_follower_return_entries_of_all_kinds() {
     let mut rig = Rig::new(SimDisk::new(1));
     rig.policy.segment_bytes = 64 << 20;
