@@ -20,6 +20,8 @@ use crate::topic_config::{self, DescribedConfigs, TopicConfig};
 
 /// Timeout of an admin request.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which an offset query looks up the partition's leader again.
+const CACHED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum size of librdkafka's producer queue in messages, equal to librdkafka's default. A high concurrency
 /// raises the size.
 const QUEUE_MESSAGES_MIN: u32 = 100_000;
@@ -151,8 +153,10 @@ pub fn consumer(options: &Options) -> Result<BaseConsumer<LogContext>> {
 
 /// Returns the log start offset and the end offset of a partition.
 pub fn watermarks(consumer: &BaseConsumer<LogContext>, topic: &str, partition: i32) -> Result<(i64, i64)> {
-    consumer
-        .fetch_watermarks(topic, partition, ADMIN_TIMEOUT)
+    let query = |timeout| consumer.fetch_watermarks(topic, partition, timeout);
+    // librdkafka asks the leader in its cache, which may have changed since the last query.
+    query(CACHED_LEADER_TIMEOUT)
+        .or_else(|_| consumer.fetch_metadata(Some(topic), ADMIN_TIMEOUT).and_then(|_| query(ADMIN_TIMEOUT)))
         .with_context(|| format!("cannot read the offsets of {topic}-{partition}"))
 }
 
