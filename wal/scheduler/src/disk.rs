@@ -164,7 +164,7 @@ impl ScheduledFile {
     /// they go to the disk now, unless the disk is busy enough to profit from merging them. A temporary file
     /// is about to be synced anyway.
     fn on_buffered_write(&self, position: u64, len: usize) -> io::Result<()> {
-        if !self.is_temporary && self.scheduler.needs_write_back(len as u64) {
+        if !self.is_temporary && self.scheduler.is_lightly_loaded() {
             return self.write_back(position, len as u64);
         }
         let mut dirty = self.dirty.lock().unwrap_or_else(PoisonError::into_inner);

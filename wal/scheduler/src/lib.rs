@@ -145,8 +145,8 @@ impl IoScheduler {
         self.lock().0.window.is_limited()
     }
 
-    fn needs_write_back(&self, bytes: u64) -> bool {
-        self.lock().0.window.needs_write_back(bytes)
+    fn is_lightly_loaded(&self) -> bool {
+        self.lock().0.window.is_lightly_loaded()
     }
 
     /// Blocks until the calling thread may use the disk.

@@ -18,8 +18,6 @@ const BYTES_MIN: u64 = 64 << 10;
 const BYTES_MAX: u64 = 8 << 20;
 /// The smallest window without pauses. With the smallest window, the disk is therefore in use a quarter of the time.
 const UNPAUSED_WINDOW_BYTES_MIN: u64 = 256 << 10;
-/// Traffic or a backlog that needs a window of this size is a heavy load.
-const HEAVY_LOAD_WINDOW_BYTES_MIN: u64 = 2 * UNPAUSED_WINDOW_BYTES_MIN;
 
 /// Smaller pieces would cost more CPU time and disk operations without lowering the latency.
 const CHUNK_BYTES: RangeInclusive<u64> = 128 << 10..=2 << 20;
@@ -39,9 +37,6 @@ const WAL_RATE_MULTIPLE_MIN: u64 = 4;
 
 /// On a throttled machine, the pauses are those of a window that is smaller by this factor.
 const THROTTLED_DIVISOR: u64 = 2;
-
-/// While the WAL is idle, larger writes stay in the page cache, so that compaction need not wait for each.
-const SMALL_APPEND_BYTES_MAX: u64 = 256 << 10;
 
 /// The WAL writes of all shards since the last adjustment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,7 +66,6 @@ pub(super) struct Window {
     /// The WAL latency with little or no background work.
     baseline_latency_us: Option<u64>,
     wal_idle_us: u64,
-    has_small_backlog: bool,
 }
 
 impl Default for Window {
@@ -84,7 +78,6 @@ impl Default for Window {
             wal_bytes_per_ms: 0,
             baseline_latency_us: None,
             wal_idle_us: WAL_IDLE_THRESHOLD_US,
-            has_small_backlog: true,
         }
     }
 }
@@ -106,7 +99,6 @@ impl Window {
             (wal.bytes * WAL_WRITES_MIN / wal.writes.max(1)).max(self.wal_bytes_per_ms * WAL_TRAFFIC_MS);
         let backlog_floor_bytes =
             BYTES_MIN << (u64::from((BYTES_MAX / BYTES_MIN).ilog2()) * wal.backlog_percent.min(100) / 100);
-        self.has_small_backlog = backlog_floor_bytes < HEAVY_LOAD_WINDOW_BYTES_MIN;
         self.guaranteed_bytes = if self.wal_idle_us >= WAL_IDLE_THRESHOLD_US {
             BYTES_MAX
         } else {
@@ -153,17 +145,8 @@ impl Window {
     }
 
     /// Returns whether the WAL is in use, but neither its traffic nor a backlog needs much of the disk.
-    fn is_lightly_loaded(&self) -> bool {
-        self.guaranteed_bytes < HEAVY_LOAD_WINDOW_BYTES_MIN
-    }
-
-    /// Returns whether a write into the page cache should go to the disk at once. Small appends continue after a
-    /// load ends, and the kernel would write them during the next one. Recovery precedes the first WAL write.
-    pub(super) fn needs_write_back(&self, bytes: u64) -> bool {
-        let is_between_loads =
-            self.baseline_latency_us.is_some() && self.wal_idle_us >= WAL_IDLE_THRESHOLD_US;
-        self.is_lightly_loaded()
-            || is_between_loads && self.has_small_backlog && bytes <= SMALL_APPEND_BYTES_MAX
+    pub(super) fn is_lightly_loaded(&self) -> bool {
+        self.guaranteed_bytes < 2 * UNPAUSED_WINDOW_BYTES_MIN
     }
 
     /// Returns the size of the next piece, a power of two.
@@ -238,31 +221,6 @@ mod tests {
             let highest_us = run(&mut window, |bytes| base_latency_us + bytes / bytes_per_us);
             assert!(highest_us <= 2 * base_latency_us + 1_000, "{highest_us} µs at {bytes_per_us} MB/s");
             assert!(window.bytes >= bytes_per_us * LATENCY_TOLERANCE_US / 2, "{window:?}");
-        }
-    }
-
-    #[test]
-    fn small_appends_stay_in_the_page_cache_only_in_recovery_or_under_pressure() {
-        let idle = WalActivity::default();
-        for (state, mut window, wal, expected) in [
-            ("recovery", Window::default(), idle, [false, false]),
-            ("light load", window_with_baseline(200), writes(200), [true, true]),
-            (
-                "heavy load",
-                window_with_baseline(200),
-                WalActivity { bytes: 20 << 20, ..writes(200) },
-                [false, false],
-            ),
-            ("between loads", window_with_baseline(200), idle, [true, false]),
-            (
-                "stopping",
-                window_with_baseline(200),
-                WalActivity { backlog_percent: 100, ..idle },
-                [false, false],
-            ),
-        ] {
-            window.adjust(WAL_IDLE_THRESHOLD_US, wal);
-            assert_eq!([40 << 10, 4 << 20].map(|bytes| window.needs_write_back(bytes)), expected, "{state}");
         }
     }
 
