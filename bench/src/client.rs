@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
+use chronik_net::codec::ErrorCode;
 use futures_lite::future::block_on;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
@@ -22,6 +23,10 @@ use crate::topic_config::{self, DescribedConfigs, TopicConfig};
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which an offset query looks up the partition's leader again.
 const CACHED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time during which an offset query is retried. Apache Kafka names a new partition's leader before it is ready.
+const OFFSETS_RETRY_TIME: Duration = Duration::from_secs(30);
+/// Pause between those retries.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Minimum size of librdkafka's producer queue in messages, equal to librdkafka's default. A high concurrency
 /// raises the size.
 const QUEUE_MESSAGES_MIN: u32 = 100_000;
@@ -153,11 +158,25 @@ pub fn consumer(options: &Options) -> Result<BaseConsumer<LogContext>> {
 
 /// Returns the log start offset and the end offset of a partition.
 pub fn watermarks(consumer: &BaseConsumer<LogContext>, topic: &str, partition: i32) -> Result<(i64, i64)> {
-    let query = |timeout| consumer.fetch_watermarks(topic, partition, timeout);
-    // librdkafka asks the leader in its cache, which may have changed since the last query.
-    query(CACHED_LEADER_TIMEOUT)
-        .or_else(|_| consumer.fetch_metadata(Some(topic), ADMIN_TIMEOUT).and_then(|_| query(ADMIN_TIMEOUT)))
-        .with_context(|| format!("cannot read the offsets of {topic}-{partition}"))
+    let (deadline, mut timeout) = (Instant::now() + OFFSETS_RETRY_TIME, CACHED_LEADER_TIMEOUT);
+    let failure = || format!("cannot read the offsets of {topic}-{partition}");
+    loop {
+        match consumer.fetch_watermarks(topic, partition, timeout) {
+            Err(error) if is_retriable(&error) && Instant::now() < deadline => {
+                std::thread::sleep(RETRY_BACKOFF)
+            }
+            result => return result.with_context(failure),
+        }
+        // librdkafka asks the leader in its cache, which may have changed since the last query.
+        consumer.fetch_metadata(Some(topic), ADMIN_TIMEOUT).with_context(failure)?;
+        timeout = ADMIN_TIMEOUT;
+    }
+}
+
+/// Returns whether a retry may succeed. librdkafka's own errors, such as timeouts, have negative codes.
+fn is_retriable(error: &KafkaError) -> bool {
+    let code = error.rdkafka_error_code().map(|code| code as i16);
+    code.is_some_and(|code| code < 0 || ErrorCode::from_wire(code).retriable())
 }
 
 /// Assigns partitions to a consumer, starting at the given offsets.

@@ -269,6 +269,9 @@ fn native_client_works_with_apache_kafka() {
     assert_eq!(end_to_end.validation_number("checked"), 600);
     let backlog = run("-t kafka-all -m backlog -c 64 -s 150 -n 5000 -d 100s --consumers 2 --validate");
     assert_eq!((backlog.number("messages"), backlog.validation_number("lost")), (5000, 0));
+    // Kafka needs a while to create these partitions, and rejects offset queries until then.
+    let new_topic = run("-t wide -p 100 -c 40 -s 150 -n 400 -d 100s -w 0s --validate");
+    assert_eq!(new_topic.validation_number("checked"), 400);
     let topics = run("-m topics -t many -n 20 -c 4 -p 2");
     assert_eq!((topics.number("messages"), topics.report["beside"][0]["messages"].as_u64()), (20, Some(20)));
 }
