@@ -27,8 +27,16 @@ impl ShardCores {
         const PREFIX: &str = "chronik-core";
         let available = available_cpus();
         if !listed.is_empty() {
-            return Self::reserve_first_free(PREFIX, listed, shard_count)
-                .unwrap_or_else(|| Self { cores: listed.to_vec(), ..Self::default() });
+            return Self::reserve_first_free(PREFIX, listed, shard_count).unwrap_or_else(|| {
+                if listed.len() >= shard_count {
+                    tracing::warn!(
+                        cores = ?listed,
+                        "another node on this machine has pinned its shards to these cores; give each node \
+                         different cores in the setting cores"
+                    );
+                }
+                Self { cores: listed.to_vec(), ..Self::default() }
+            });
         }
         // Under a CPU quota, the cores are shared with unknown containers.
         if usable_cpu_count() < available.len() {
