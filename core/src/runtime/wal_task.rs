@@ -70,7 +70,7 @@ async fn run_wal_writes(
         match device.write_turn(&wal_write).await {
             Ok(number) => {
                 let took_us = (clock::monotonic_ns() - started_ns) / 1_000;
-                load.record_wal_write(wal_write.written_len(), took_us);
+                load.record_wal_write(wal_write.written_len(), took_us, wal_write.is_cached);
                 metrics.wal_sync.record(took_us);
                 metrics.pauses.record(Cause::Disk, took_us / 1_000);
                 router.push_inbound(Inbound::Event(Event::TurnDurable(number)));

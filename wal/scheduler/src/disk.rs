@@ -1,6 +1,6 @@
 //! A [`Disk`] whose operations wait for the [`IoScheduler`]. Used by helper threads.
 //!
-//! Invariant: it changes only the size and the time of operations, never their order or their result.
+//! Invariant: it changes the size and the time of operations and adds syncs, but never changes their order or result.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -164,14 +164,28 @@ impl ScheduledFile {
     /// they go to the disk now, unless the disk is busy enough to profit from merging them. A temporary file
     /// is about to be synced anyway.
     fn on_buffered_write(&self, position: u64, len: usize) -> io::Result<()> {
-        if !self.is_temporary && self.scheduler.is_lightly_loaded() {
-            return self.write_back(position, len as u64);
+        if !self.is_temporary && self.scheduler.needs_write_back(len as u64) {
+            self.write_back(position, len as u64)?;
+            return self.flush_if_due(len);
         }
         let mut dirty = self.dirty.lock().unwrap_or_else(PoisonError::into_inner);
         let start = if dirty.bytes == 0 { position } else { dirty.extent.start.min(position) };
         dirty.extent = start..dirty.extent.end.max(position + len as u64);
         dirty.bytes += len as u64;
         Ok(())
+    }
+
+    /// Handles a write that has reached the disk. A sync of any file flushes the whole cache of the disk.
+    fn flush_if_due(&self, len: usize) -> io::Result<()> {
+        match self.scheduler.needs_flush_after(len as u64) {
+            true => self.inner.fdatasync().map_err(|error| self.write_back_error(error)),
+            false => Ok(()),
+        }
+    }
+
+    /// ORDER: Linux reports a lost page only once, so this error must not look like a full disk, which is retried.
+    fn write_back_error(&self, error: io::Error) -> io::Error {
+        if self.is_temporary { error } else { io::Error::other(error) }
     }
 
     fn read(
@@ -251,7 +265,8 @@ impl DiskFile for ScheduledFile {
             IoSlice::advance_slices(&mut rest, chunk.len());
             Ok(chunk.len())
         };
-        for_each_chunk(&self.scheduler, Access::Write, position, total_len(slices), write).map(drop)
+        for_each_chunk(&self.scheduler, Access::Write, position, total_len(slices), write)
+            .and_then(|len| self.flush_if_due(len))
     }
 
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
@@ -278,11 +293,9 @@ impl DiskFile for ScheduledFile {
     fn write_back(&self, position: u64, len: u64) -> io::Result<()> {
         let write =
             |at, chunk: Range<usize>| self.inner.write_back(at, chunk.len() as u64).map(|()| chunk.len());
-        // ORDER: Linux reports a lost page only once, so this error must not look like a full disk, which is retried.
-        let classify = |error| if self.is_temporary { error } else { io::Error::other(error) };
         for_each_chunk(&self.scheduler, Access::Write, position, len as usize, write)
             .map(drop)
-            .map_err(classify)
+            .map_err(|error| self.write_back_error(error))
     }
 
     fn fdatasync(&self) -> io::Result<()> {

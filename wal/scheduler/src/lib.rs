@@ -37,6 +37,7 @@ const LATENCY_US_MAX: u64 = 100_000;
 #[derive(Debug, Default)]
 pub struct ShardLoad {
     writes: AtomicU64,
+    cached_writes: AtomicU64,
     bytes: AtomicU64,
     busy_us: AtomicU64,
     latency_squares_sum: AtomicU64,
@@ -49,10 +50,11 @@ pub struct ShardLoad {
 pub type SharedLoad = Arc<CachePadded<ShardLoad>>;
 
 impl ShardLoad {
-    /// Counts a completed WAL write.
-    pub fn record_wal_write(&self, bytes: usize, took_us: u64) {
+    /// Counts a completed WAL write. `is_cached` means that it held only batches from the write cache.
+    pub fn record_wal_write(&self, bytes: usize, took_us: u64, is_cached: bool) {
         let took_us = took_us.min(LATENCY_US_MAX);
         self.writes.fetch_add(1, Ordering::Relaxed);
+        self.cached_writes.fetch_add(is_cached.into(), Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.busy_us.fetch_add(took_us, Ordering::Relaxed);
         self.latency_squares_sum.fetch_add(took_us * took_us, Ordering::Relaxed);
@@ -72,6 +74,7 @@ impl ShardLoad {
     fn drain_into(&self, total: &mut WalActivity) {
         let writes = self.writes.swap(0, Ordering::Relaxed);
         total.writes += writes;
+        total.cached_writes += self.cached_writes.swap(0, Ordering::Relaxed);
         total.is_throttled |= writes > 0 && self.is_throttled.load(Ordering::Relaxed);
         total.bytes += self.bytes.swap(0, Ordering::Relaxed);
         total.busy_us += self.busy_us.swap(0, Ordering::Relaxed);
@@ -145,8 +148,12 @@ impl IoScheduler {
         self.lock().0.window.is_limited()
     }
 
-    fn is_lightly_loaded(&self) -> bool {
-        self.lock().0.window.is_lightly_loaded()
+    fn needs_write_back(&self, bytes: u64) -> bool {
+        self.lock().0.window.needs_write_back(bytes)
+    }
+
+    fn needs_flush_after(&self, bytes: u64) -> bool {
+        self.lock().0.window.needs_flush_after(bytes)
     }
 
     /// Blocks until the calling thread may use the disk.

@@ -157,6 +157,7 @@ impl ShardWal {
             sequence: sealed.sequence,
             durable: self.last_durable_write,
             identity: self.config.identity,
+            is_cached: self.cache.has_all_frames_of(sealed.write_number, sealed.frames.len()),
             frames: sealed.frames,
             body_len: sealed.body_len,
             placed: sealed.direct_writes,

@@ -158,6 +158,7 @@ fn opening_write(
     let info = FrameInfo::without_entry(FrameKind::Opened, frame_len(&payload));
     let body_len = FRAME_HEADER_BYTES + payload.len();
     WalWrite {
+        is_cached: false,
         path: slot_path(&config.directory, segment.slot),
         slot: segment.slot,
         position: FIRST_WRITE_POSITION,

@@ -69,6 +69,8 @@ pub struct WalWrite {
     pub(crate) body_len: usize,
     /// The direct writes to partition files. The WAL write is durable only when these are synced too.
     pub placed: Vec<DirectWrite>,
+    /// Whether it holds only batches that are in the write cache.
+    pub is_cached: bool,
 }
 
 impl WalWrite {

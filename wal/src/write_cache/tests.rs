@@ -143,6 +143,7 @@ fn a_batch_waits_for_the_frames_of_its_group_that_are_not_cached() {
         rig.wal.on_write_done(wal_write.turn);
         assert_eq!(rig.fill_and_get_cached_index(term), index);
         assert!(rig.wal.can_delay_write());
+        assert_eq!([wal_write.is_cached, rig.wal.start_write().unwrap().is_cached], [false, true]);
     }
 }
 
