@@ -7,6 +7,8 @@
 
 use std::ops::RangeInclusive;
 
+use chronik_wal::disk::BLOCK_BYTES;
+
 /// Time between two adjustments.
 pub(super) const ADJUST_INTERVAL_US: u64 = 10_000;
 
@@ -53,8 +55,6 @@ const SMALL_APPEND_BYTES_MAX: u64 = 256 << 10;
 
 /// While the WAL is idle, the disk's cache is flushed after this many bytes of small appends.
 const UNFLUSHED_BYTES_MAX: u64 = 256 << 10;
-/// The smallest amount that a write takes in that cache.
-const BLOCK_BYTES: u64 = 4 << 10;
 
 /// The WAL writes of all shards since the last adjustment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -207,7 +207,7 @@ impl Window {
         if !self.is_append_between_loads(bytes) {
             return false;
         }
-        self.unflushed_bytes += bytes.max(BLOCK_BYTES);
+        self.unflushed_bytes += bytes.max(BLOCK_BYTES as u64);
         let is_due = self.unflushed_bytes >= UNFLUSHED_BYTES_MAX;
         self.unflushed_bytes %= UNFLUSHED_BYTES_MAX;
         is_due
