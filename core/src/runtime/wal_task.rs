@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_net::connection::prioritize_writes;
 use chronik_net::rt::clock;
 use chronik_net::rt::event::LocalQueue;
 use chronik_net::rt::executor::{Runtime, Task, sleep, spawn_task, yield_now};
@@ -67,6 +68,7 @@ async fn run_wal_writes(
             None => wal_writes.pop().await,
         };
         let started_ns = clock::monotonic_ns();
+        prioritize_writes(started_ns / 1_000_000);
         match device.write_turn(&wal_write).await {
             Ok(number) => {
                 let took_us = (clock::monotonic_ns() - started_ns) / 1_000;

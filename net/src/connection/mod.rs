@@ -12,7 +12,7 @@
 //! - Frames of 1 MiB: 3.8 GB/s and 0.09 s of CPU per GB.
 //!
 //! Reading order: this file (the interface for services), `pipeline` (ordering), `budget` and `responses`
-//! (memory), `shared` (state and request completion), `rt::socket`, `reader`, `writer`, `set` (all
+//! (memory), `shared` (state and request completion), `rt::socket`, `reader`, `writer`, `send_limit`, `set` (all
 //! connections of a shard: new sockets, idle clients, shutdown), `moving` (moves between shards).
 //!
 //! A listener may use TLS. The bytes then pass through the TLS state kept next to the socket ([`Transport`]),
@@ -46,6 +46,7 @@ mod moving;
 mod pipeline;
 mod reader;
 mod responses;
+mod send_limit;
 mod set;
 mod shared;
 #[cfg(test)]
@@ -54,6 +55,7 @@ mod writer;
 
 pub use moving::{MovedConnection, ShardChannels};
 pub use responses::ResponseBudget;
+pub use send_limit::prioritize_writes;
 pub use set::{ConnectionStats, Connections};
 pub use shared::{Responder, Slot};
 

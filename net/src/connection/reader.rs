@@ -242,6 +242,9 @@ impl<'a, S: Service> Reader<'a, S> {
 
     fn start_request(&mut self, frame: BytesMut, pipelined: bool) {
         self.counters.count_request();
+        if pipelined {
+            super::prioritize_writes(self.shared.last_activity_ms.get());
+        }
         let sequence = self.shared.allocate_slot(frame.len(), pipelined);
         let slot = Slot { shared: self.shared.clone(), sequence };
         match self.service.call(self.connection, frame, &slot) {

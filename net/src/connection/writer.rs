@@ -11,10 +11,11 @@ use futures_lite::future::{or, poll_fn};
 use super::CloseReason;
 use super::pipeline::Response;
 use super::reader::close_reason;
+use super::send_limit::step_bytes;
 use super::set::Counters;
 use super::shared::{CloseMode, Shared};
 use crate::rt::executor::{sleep, yield_now};
-use crate::rt::transport::{RESPONSE_BYTES_PER_YIELD, SendOutcome, Transport};
+use crate::rt::transport::{SendOutcome, Transport};
 
 /// Time for which in-flight requests may still complete after the client has closed its side. The client may
 /// have shut down only its sending half, and may still read the responses.
@@ -84,11 +85,12 @@ async fn wait_for_response(shared: &Shared) {
 
 /// Sends as much as the socket accepts, and waits if the socket is full.
 async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::io::Result<()> {
-    let (sent, outcome) = socket.send(&mut shared.out_queue.borrow_mut(), RESPONSE_BYTES_PER_YIELD)?;
+    let now_ms = crate::rt::clock::monotonic_ms();
+    let (sent, outcome) = socket.send(&mut shared.out_queue.borrow_mut(), step_bytes(now_ms))?;
     counters.count_sent(sent);
     shared.update_response_budget();
     if sent > 0 {
-        shared.last_activity_ms.set(crate::rt::clock::monotonic_ms());
+        shared.last_activity_ms.set(now_ms);
     }
     match outcome {
         SendOutcome::All => return Ok(()),

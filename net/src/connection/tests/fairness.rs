@@ -1,6 +1,7 @@
-//! A connection regularly yields to the other tasks of its shard, however much its client sends.
+//! A connection regularly yields to the other tasks of its shard, however much its client sends or receives.
 
 use super::*;
+use crate::connection::send_limit::{LARGE_STEP_BYTES, SMALL_STEP_BYTES};
 use crate::rt::executor::yield_now;
 use crate::rt::transport::BYTES_PER_YIELD;
 
@@ -34,5 +35,21 @@ fn other_tasks_run_while_frames_of_any_length_keep_arriving() {
             longest < 4 * BYTES_PER_YIELD,
             "{longest} bytes were received without yielding, in frames of {length} bytes"
         );
+    }
+}
+
+#[test]
+fn only_a_pipelined_request_makes_other_connections_send_in_small_steps() {
+    let server = Server::start(ConnectionConfig::default());
+    let call = |request: &[u8], response: &[u8]| {
+        let (mut client, mut received) = (server.client(), vec![0; 4 + response.len()]);
+        client.write_all(&framed(request)).unwrap();
+        client.read_exact(&mut received).unwrap();
+        assert_eq!(received, framed(response));
+    };
+    let query = [&[kind::STEP][..], &crate::rt::clock::monotonic_ms().to_be_bytes()].concat();
+    for (request, step_bytes) in [(kind::ECHO, LARGE_STEP_BYTES), (kind::RELEASE, SMALL_STEP_BYTES)] {
+        call(&[request], &[request]);
+        call(&query, &step_bytes.to_be_bytes());
     }
 }

@@ -55,6 +55,8 @@ pub(super) mod kind {
     pub(crate) const MOVE_MUTE: u8 = b'm';
     /// Respond with the shard and the connection's counts of requests, arrivals and cancelled moves.
     pub(crate) const DESCRIBE: u8 = b'h';
+    /// Respond with the shard's response step at the monotonic time in the remaining bytes.
+    pub(crate) const STEP: u8 = b's';
 }
 
 /// The test service's per-connection state.
@@ -190,6 +192,10 @@ impl Service for TestService {
             kind::ECHO_THEN_CLOSE => {
                 let (frame, reason) = (framed(&frame).into(), CloseReason::Service("gone elsewhere"));
                 Call::Done(Outcome::ReplyThenClose { frame, reason })
+            }
+            kind::STEP => {
+                let at_ms = u64::from_be_bytes(frame[1..].try_into().unwrap());
+                Call::Done(reply(&super::send_limit::step_bytes(at_ms).to_be_bytes()))
             }
             kind::COUNT => Call::Done(reply(&[u8::try_from(*self.in_progress.borrow()).unwrap()])),
             _ => Call::Done(reply(&frame)),

@@ -31,13 +31,10 @@ pub(crate) mod authority;
 mod tests;
 mod tls;
 
-/// Number of bytes to receive, or to send to another node, before yielding to the shard's other tasks. Processing
-/// this many bytes takes a quarter of a millisecond, but many times longer with newly allocated memory on a busy
-/// machine.
+/// Number of bytes to receive, to encrypt, or to send to another node, before yielding to the shard's other tasks.
+/// Processing this many bytes takes a quarter of a millisecond, but many times longer with newly allocated memory on a
+/// busy machine.
 pub(crate) const BYTES_PER_YIELD: usize = 1 << 20;
-/// Bytes sent to a client before other tasks may run. A produce request takes several loop iterations, and waits
-/// for this much of a large fetch response in each.
-pub(crate) const RESPONSE_BYTES_PER_YIELD: usize = 256 << 10;
 /// Maximum number of bytes to encrypt per system call. It is small enough that the kernel is likely to accept
 /// all of them soon.
 const ENCRYPT_BYTES_PER_CALL: usize = 256 << 10;
@@ -269,7 +266,7 @@ impl Transport {
                 // failed.
                 return Err(io::ErrorKind::NotConnected.into());
             }
-            if consumed_bytes >= bytes_max {
+            if consumed_bytes >= bytes_max.min(BYTES_PER_YIELD) {
                 return Ok((consumed_bytes, SendOutcome::Yield));
             }
             consumed_bytes += self.encrypt_and_send(&mut tls, queue)?;

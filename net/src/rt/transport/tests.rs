@@ -310,7 +310,7 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
                 }
                 let mut peak_bytes = 0;
                 while !queue.is_empty() || transport.has_unsent() {
-                    let (_, outcome) = transport.send(&mut queue, RESPONSE_BYTES_PER_YIELD).unwrap();
+                    let (_, outcome) = transport.send(&mut queue, BYTES_PER_YIELD).unwrap();
                     peak_bytes = peak_bytes.max(transport.tls.as_ref().unwrap().borrow().buffered_bytes());
                     match outcome {
                         SendOutcome::All => {}
