@@ -31,6 +31,7 @@ mod compacted_cluster;
 mod compaction;
 mod connect;
 mod connection_moves;
+mod cores;
 mod dead_letters;
 mod decoders;
 mod documents;
