@@ -200,6 +200,7 @@ pub fn open_shards(
     recovered[0].groups.remove(&RaftGroupId::METADATA);
     let snapshot = Arc::new(builder.current().clone());
     clean_up(disk, setup, &snapshot, &recovered)?;
+    tracing::info!("recovered the WAL; opening the partitions, which takes longer after a crash");
     let random = SmallRng::seed_from_u64(params[0].seed);
     let mut host = ControllerHost::new(log.state.clone(), log.applied, builder, own_registration, random);
     host.set_initial_users(setup.first_users.clone());

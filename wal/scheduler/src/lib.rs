@@ -110,7 +110,7 @@ struct Permit<'a> {
 }
 
 impl IoScheduler {
-    /// Creates a scheduler, which sets no limit until a shard reports a WAL write.
+    /// Creates a scheduler, which sets no limit until every shard has finished recovery and reported its backlog.
     #[must_use]
     pub fn new(shard_count: u16) -> Self {
         let now = Instant::now();
@@ -122,7 +122,9 @@ impl IoScheduler {
             in_flight_bytes: 0,
             waiting: WaitQueue::new(),
         };
-        Self { loads: (0..shard_count).map(|_| SharedLoad::default()).collect(), state: Mutex::new(state) }
+        let recovering =
+            |_| Arc::new(ShardLoad { backlog_percent: 100.into(), ..ShardLoad::default() }.into());
+        Self { loads: (0..shard_count).map(recovering).collect(), state: Mutex::new(state) }
     }
 
     /// Returns the counters of a shard.

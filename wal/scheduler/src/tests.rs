@@ -123,3 +123,14 @@ fn a_large_file_is_freed_in_steps_while_the_wal_is_idle() {
     disk.remove_file(&path).unwrap();
     assert_eq!(rustix::fs::fstat(observer).unwrap().st_size, 0);
 }
+
+#[test]
+fn wal_writes_set_no_limit_while_another_shard_recovers() {
+    let scheduler = IoScheduler::new(2);
+    for (started_shard, is_limited) in [(0, false), (1, true)] {
+        scheduler.shard_load(started_shard).set_pressure(0, false);
+        scheduler.shard_load(0).record_wal_write(4_096, 500, false);
+        thread::sleep(Duration::from_micros(ADJUST_INTERVAL_US));
+        assert_eq!(scheduler.is_limited(), is_limited, "after the start of shard {started_shard}");
+    }
+}
