@@ -89,8 +89,8 @@ pub(super) fn restrict_to(cores: &[usize]) -> Result<(), String> {
             _ => range[0].to_string(),
         });
         return Err(format!(
-            "the setting cores names core {missing}, but this process may run only on {}: list core numbers \
-             from those, not a count",
+            "the setting cores names core {missing}, but this process may run only on {}: list only core \
+             numbers from those (the setting is not a count)",
             ranges.collect::<Vec<_>>().join(",")
         ));
     }

@@ -19,9 +19,20 @@ pub(super) fn read(path: &str, text: &str, settings: &mut Settings) -> Result<()
     }
     let table = DeTable::parse(text).map_err(|error| {
         let byte_offset = error.span().map_or(0, |span| span.start);
-        source.error(byte_offset, error.message().lines().collect::<Vec<_>>().join(", "))
+        let mut problem = error.message().lines().collect::<Vec<_>>().join(", ");
+        if let Some(key) = key_of_unquoted_value(text, byte_offset) {
+            problem = format!("the value of {key} must be quoted unless it is a number ({problem})");
+        }
+        source.error(byte_offset, problem)
     })?;
     source.read_table("", table.get_ref(), settings)
+}
+
+/// Returns the key if a syntax error is in a value that starts like a number, such as a range, a size or an address.
+fn key_of_unquoted_value(text: &str, error_offset: usize) -> Option<&str> {
+    let (key, value_start) = text.get(..error_offset)?.rsplit('\n').next()?.split_once('=')?;
+    let value = text[error_offset - value_start.len()..].trim_start_matches([' ', '\t']);
+    value.starts_with(|first: char| first.is_ascii_digit()).then(|| key.trim())
 }
 
 struct Source<'a> {

@@ -194,6 +194,15 @@ fn each_error_is_one_line_with_location_problem_and_fix() {
 }
 
 #[test]
+fn an_unquoted_range_is_rejected_with_a_hint() {
+    for range in ["0-1", "16-31", "0-3,8-11"] {
+        let error = from_file(&format!("cores = {range}")).unwrap_err().to_string();
+        assert!(error.contains("cores must be quoted"), "{range}: {error}");
+    }
+    assert!(!from_file("cores = 1\ncores = 2").unwrap_err().to_string().contains("quoted"));
+}
+
+#[test]
 fn addresses_that_contradict_one_another_are_rejected_in_one_line() {
     let lines = [
         (
