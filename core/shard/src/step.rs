@@ -328,6 +328,8 @@ impl Shard {
         let Some(partition) = self.context.partitions.get_mut(group) else { return };
         tracing::info!(
             group = group.0,
+            topic = &*partition.name.topic,
+            partition = partition.name.index,
             start = log_start.offset.0,
             "installed a Raft snapshot, which replaces this replica's log"
         );
