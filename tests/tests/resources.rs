@@ -22,6 +22,7 @@ use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, D
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_MEMORY_HITS: &str = "chronik_limit_hits_total{limit=\"response_memory\"";
 
 fn used_mib(directory: &Path) -> u64 {
     // A file that is deleted meanwhile makes `du` fail, but it still prints the sum.
@@ -129,8 +130,9 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
         "the node exited or used too much memory (peak: {peak} MiB):\n{}",
         broker.log_tail()
     );
-    let closed = || metric(&admin, "chronik_limit_hits_total{limit=\"response_memory\"");
-    eventually("stalled consumers are disconnected", TIMEOUT, || closed() > 0.0);
+    let is_closed = || broker.log().contains("did not read its responses peer=127.0.0.1:");
+    eventually("stalled consumers are disconnected", TIMEOUT, is_closed);
+    assert!(metric(&admin, RESPONSE_MEMORY_HITS) > 0.0);
     command(&broker, "consume load --partition 0 --from beginning --count 600 --format %k --delimiter=");
 
     drop((idle, stalled));
@@ -148,6 +150,23 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
         "producers must never hit the request memory limit"
     );
     server.kill();
+}
+
+#[test]
+fn a_fetch_that_gets_no_records_for_lack_of_memory_is_reported() {
+    let broker =
+        Broker::start_with("no-response-memory", Options::default().shards(1).argument("--memory=128MiB"));
+    command(&broker, "topic create load --partitions 24");
+    let mut connection = broker.connect();
+    let produced = connection.produce("load", 0, batch(&[vec![7; 1_000_000]])).unwrap();
+    assert_eq!(produced.error, ErrorCode::None);
+    let mut stalled = Vec::new();
+    eventually("a fetch returns no records", TIMEOUT, || {
+        stalled.extend((0..5).map(|_| stalled_consumer(&broker.address(), 0)));
+        connection.fetch("load", 0, 0, 0).unwrap().records.is_empty()
+    });
+    assert!(metric(&broker.admin_address(), RESPONSE_MEMORY_HITS) > 0.0);
+    eventually("the node warns", TIMEOUT, || broker.log().contains("a fetch returned no records"));
 }
 
 #[test]

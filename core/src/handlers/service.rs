@@ -111,6 +111,7 @@ impl Service for BrokerService {
             self.0.metrics.limits.hit(Limit::RequestMemory, 1, clock::monotonic_ms());
         }
         if let CloseReason::NotReading = reason {
+            tracing::info!(peer = %connection.peer, "closed a connection that did not read its responses");
             self.0.metrics.limits.hit(Limit::ResponseMemory, 1, clock::monotonic_ms());
         }
         if let CloseReason::Security(_) = reason {

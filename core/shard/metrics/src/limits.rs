@@ -79,8 +79,8 @@ limits! {
         "closed a connection whose incomplete request held memory that other connections were waiting for; \
          see queued.max.request.bytes",
     ResponseMemory "response_memory"
-        "closed a connection that did not read its responses while memory for responses was low; check the \
-         consumer, or raise the node's memory setting",
+        "memory for unsent responses is low, so a fetch returned no records or a connection that did not read \
+         was closed; check for slow consumers, or raise the node's memory setting",
     DiskSpace "disk_space"
         "rejected records because this node, or a follower that must acknowledge them, has reached its \
          disk_reserve; delete records or topics, lower their retention, or add space",

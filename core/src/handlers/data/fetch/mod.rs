@@ -34,6 +34,7 @@ use crate::handlers::dispatch::{Outcome, OutcomeFuture, frame, frame_or_close};
 use crate::handlers::quotas::QuotaMeter;
 use crate::handlers::users::sasl::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
+use crate::metrics::limits::Limit;
 use crate::security::access::Access;
 use crate::shard::clients::trim;
 use crate::shard::message::{FetchOutcome, FetchSlice, Isolation};
@@ -133,6 +134,8 @@ async fn fit_records(context: &HandlerContext, outcomes: &mut [FetchOutcome], ve
     let available_bytes = context.response_bytes_available();
     trim(outcomes, max_bytes.min(available_bytes) as usize);
     if available_bytes == 0 {
+        let has_records = outcomes.iter().any(|outcome| !outcome.records.is_empty());
+        context.metrics.limits.hit(Limit::ResponseMemory, has_records.into(), clock::monotonic_ms());
         outcomes.iter_mut().for_each(|outcome| outcome.records = Vec::new());
         sleep(NO_MEMORY_PAUSE).await;
     }
