@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use chronik_net::codec::ErrorCode;
 use chronik_net::rt::executor::Runtime;
 use chronik_tests::broker::{Broker, server_binary};
-use chronik_tests::process::Process;
+use chronik_tests::http::metric;
+use chronik_tests::process::{Process, eventually};
 use chronik_tests::program::{java, python, run};
 use chronik_tests::records::{ReadRecord, batch, read_all};
 use chronik_tests::toolchain::Toolchain;
@@ -25,6 +26,10 @@ type Acknowledged = Vec<(i64, u64)>;
 /// Number of requests that the test producer keeps in flight.
 const IN_FLIGHT_REQUESTS: usize = 8;
 
+/// Maximum bytes that may go through the WAL before direct writes begin. Each of its two shards first fills the
+/// WAL segments of 64 MiB that it has already prepared, and their number depends on the speed of the disk.
+const BYTES_BEFORE_DIRECT_WRITES_MAX: usize = 512 << 20;
+
 /// Uses a non-idempotent producer with many requests in flight and no retries. A record that got no response
 /// may or may not be stored. An acknowledged record must be at its offset, and order must be preserved.
 #[test]
@@ -32,7 +37,7 @@ fn acknowledged_records_survive_twenty_kills() {
     assert_acknowledged_records_survive_kills("chaos-wire", &["chaos-a", "chaos-b", "chaos-c"], 8, KILLS, 1);
 }
 
-/// Uses large batches. After the first few hundred, the broker writes them directly to the partition file.
+/// Uses large batches, and kills the broker while it writes them directly to the partition files.
 #[test]
 fn large_acknowledged_records_survive_kills() {
     assert_acknowledged_records_survive_kills("chaos-large", &["large-a", "large-b"], 150_000, 6, 500);
@@ -52,8 +57,10 @@ fn assert_acknowledged_records_survive_kills(
         broker.connect().ensure_topic(topic);
     }
     let acknowledged: Vec<Arc<Mutex<Acknowledged>>> = topics.iter().map(|_| Arc::default()).collect();
-    let (mut longest_restart, mut direct_writes) = (Duration::ZERO, 0);
+    let ack_counts = || acknowledged.iter().map(|topic_acks| topic_acks.lock().expect("no poison").len());
+    let mut longest_restart = Duration::ZERO;
     for (kill, runtime) in (0..kills).zip(Runtime::ALL.into_iter().cycle()) {
+        let earlier_acks: usize = ack_counts().sum();
         let producers: Vec<JoinHandle<()>> = topics
             .iter()
             .zip(&acknowledged)
@@ -66,19 +73,18 @@ fn assert_acknowledged_records_survive_kills(
                 })
             })
             .collect();
-        let has_too_few_acks = |topic_acks: &Arc<Mutex<Acknowledged>>| {
-            topic_acks.lock().expect("no poison").len() < acks_before_first_kill
-        };
-        while acknowledged.iter().any(has_too_few_acks) {
+        eventually("the broker is ready to be killed", Duration::from_secs(60), || {
             assert!(
                 !producers.iter().any(JoinHandle::is_finished),
                 "no producer may lose its connection before the kill"
             );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+            let acknowledged_bytes = (ack_counts().sum::<usize>() - earlier_acks) * value_bytes;
+            ack_counts().all(|count| count >= acks_before_first_kill)
+                && (!is_large || has_bypassed_wal(&broker, acknowledged_bytes))
+        });
         std::thread::sleep(Duration::from_millis(60 + 23 * kill));
         broker.kill();
-        direct_writes += usize::from(is_large && has_direct_writes(&broker));
+        assert!(!is_large || has_direct_writes(&broker), "the WAL must refer to directly written batches");
         for producer in producers {
             producer.join().expect("a producer thread exits when its connection closes");
         }
@@ -90,13 +96,21 @@ fn assert_acknowledged_records_survive_kills(
             check_acknowledged(topic, &read, &topic_acks.lock().expect("no poison"));
         }
     }
-    assert!(!is_large || direct_writes > 1, "large batches were written directly to their partition files");
-    let total: usize =
-        acknowledged.iter().map(|topic_acks| topic_acks.lock().expect("no poison").len()).sum();
+    let total: usize = ack_counts().sum();
     assert!(total > 1000, "only {total} records were acknowledged, too few for a meaningful test");
     report(&format!(
         "{total} acknowledged records over {kills} kills; the slowest restart took {longest_restart:?}"
     ));
+}
+
+/// Returns whether the broker has acknowledged more bytes since its start than it has written to the WAL.
+fn has_bypassed_wal(broker: &Broker, acknowledged_bytes: usize) -> bool {
+    let wal_bytes = metric(&broker.admin_address(), "chronik_wal_written_bytes_total") as usize;
+    assert!(
+        wal_bytes < BYTES_BEFORE_DIRECT_WRITES_MAX,
+        "no direct writes after {wal_bytes} bytes in the WAL"
+    );
+    acknowledged_bytes > wal_bytes
 }
 
 /// Returns whether a WAL contains references to directly written batches.
