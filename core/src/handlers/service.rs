@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use chronik_net::connection::{self, Call, CloseReason, ConnectionInfo, Service, Slot};
 use chronik_net::rt::clock;
+use chronik_net::rt::rate_limit::LogRateLimit;
 use chronik_security::tls::{expires_at_s, principal};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -20,6 +21,10 @@ use super::dispatch::{self, CompletionCallback, DispatchResult, Outcome};
 use super::groups::modern::share_fetch;
 use crate::metrics::limits::Limit;
 use crate::security::identity::Identity;
+
+thread_local! {
+    static NOT_READING_LOG: LogRateLimit = LogRateLimit::default();
+}
 
 /// The service of one shard.
 pub struct BrokerService(pub Rc<HandlerContext>);
@@ -111,7 +116,9 @@ impl Service for BrokerService {
             self.0.metrics.limits.hit(Limit::RequestMemory, 1, clock::monotonic_ms());
         }
         if let CloseReason::NotReading = reason {
-            tracing::info!(peer = %connection.peer, "closed a connection that did not read its responses");
+            if NOT_READING_LOG.with(LogRateLimit::is_due) {
+                tracing::info!(peer = %connection.peer, "closed a connection that did not read its responses");
+            }
             self.0.metrics.limits.hit(Limit::ResponseMemory, 1, clock::monotonic_ms());
         }
         if let CloseReason::Security(_) = reason {
