@@ -1,5 +1,5 @@
 //! Compares chronik with Apache Kafka on this machine. The two systems, called *sides*, take turns running
-//! the same scenarios (Kafka, chronik, Kafka, chronik). The result is a table of medians and ratios. Only
+//! the same scenarios (Kafka, chronik, chronik, Kafka). The result is a table of medians and ratios. Only
 //! `bench/compare` (`src/bin/compare.rs`) runs the comparison.
 //!
 //! Suggested reading order:
@@ -242,6 +242,12 @@ pub fn execute(plan: &Plan, mut log_progress: impl FnMut(&str)) -> table::Table 
     table
 }
 
+/// Returns the two sides in the order in which they run in `round`, counted from 1. The order changes with each
+/// round, because a disk can stay slow for a while after the first side has written and deleted gigabytes.
+fn in_round_order<T>(round: usize, [first, second]: [T; 2]) -> [T; 2] {
+    if round.is_multiple_of(2) { [second, first] } else { [first, second] }
+}
+
 /// Runs a scenario group for each side in turn, once per round.
 fn run_alternately(
     plan: &Plan,
@@ -250,7 +256,7 @@ fn run_alternately(
     run: impl Fn(SystemKind) -> Vec<Metric>,
 ) {
     for round in 1..=plan.rounds {
-        for kind in [SystemKind::Kafka, SystemKind::Chronik] {
+        for kind in in_round_order(round, [SystemKind::Kafka, SystemKind::Chronik]) {
             record_metrics(table, round, (Pairing::Defaults, kind), run(kind), log_progress);
         }
     }
@@ -276,7 +282,7 @@ fn measure(
     }
     for round in 1..=plan.rounds {
         for &pairing in load.pairings() {
-            for side in sides.iter_mut() {
+            for side in in_round_order(round, sides.each_mut()) {
                 record_metrics(
                     table,
                     round,
@@ -325,6 +331,18 @@ impl Metric {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_side_runs_first_in_every_other_round() {
+        use SystemKind::{Chronik, Kafka};
+        let order = std::cell::RefCell::new(Vec::new());
+        let plan = Plan { rounds: 3, ..Plan::default() };
+        run_alternately(&plan, &mut table::Table::new(Kafka), &mut |_| {}, |kind| {
+            order.borrow_mut().push(kind);
+            Vec::new()
+        });
+        assert_eq!(order.into_inner(), [Kafka, Chronik, Chronik, Kafka, Kafka, Chronik]);
+    }
 
     #[test]
     fn named_loads_select_their_groups_on_one_node_and_on_three() {

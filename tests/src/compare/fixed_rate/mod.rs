@@ -12,7 +12,7 @@ use super::secured::Security;
 use super::side::{Side, SystemKind};
 use super::table::{Table, format_number};
 use super::warm_up::WarmUpRule;
-use super::{Metric, Pairing, Plan, Target, record_metrics};
+use super::{Metric, Pairing, Plan, Target, in_round_order, record_metrics};
 use crate::topics;
 use crate::wire::Connection;
 
@@ -118,7 +118,7 @@ pub(super) fn compare(
         }
         sides.iter_mut().for_each(|side| scenario.create_topics(side, plan));
         for round in 1..=plan.rounds {
-            for side in &mut sides {
+            for side in in_round_order(round, sides.each_mut()) {
                 let metrics = match scenario.variant {
                     Variant::Search => vec![scenario.search(&mut clients, side, plan, table, log_progress)],
                     _ => scenario.metrics(&scenario.run(&mut clients, side, plan), plan),
