@@ -1,12 +1,19 @@
-//! The state of the whole machine: its dirty pages, and its CPU use, which tells whether it was saturated.
+//! The state of the whole machine: its pending disk work, and its CPU use, which tells whether it was saturated.
 
 use std::process::Command;
 use std::time::Duration;
 
+use chronik_wal::disk::{Disk, OsDisk};
+
+use crate::paths;
 use crate::process::Process;
 
 /// Share of all cores, including stolen time, from which threads often wait for a core.
 const SATURATED_PERCENT: f64 = 85.0;
+
+/// Deletions have ended when the free space grows by less than [`DELETING_BYTES_MIN`] in this time.
+const DELETION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const DELETING_BYTES_MIN: u64 = 1 << 20;
 
 /// The machine's CPU time since boot, in clock ticks.
 #[derive(Debug, Clone, Copy)]
@@ -63,9 +70,37 @@ pub(crate) fn sync_disks() {
     assert!(status.is_some_and(|status| status.success()), "sync has failed or timed out: {status:?}");
 }
 
+/// Waits until the brokers have freed the files of deleted topics, so that this does not disturb the next run.
+pub(crate) fn wait_for_deletions() {
+    let directory = paths::profile_directory();
+    let free_bytes = || OsDisk.free_space(&directory).expect("the free space can be read");
+    wait_while_space_grows(free_bytes, DELETION_CHECK_INTERVAL);
+}
+
+fn wait_while_space_grows(mut free_bytes: impl FnMut() -> u64, interval: Duration) {
+    let mut before = free_bytes();
+    loop {
+        std::thread::sleep(interval);
+        let after = free_bytes();
+        if after < before + DELETING_BYTES_MIN {
+            return;
+        }
+        before = after;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_wait_for_deletions_ends_when_the_free_space_stops_growing() {
+        for free_mib in [&[9, 9][..], &[9, 5], &[9, 500, 900, 900]] {
+            let mut readings = free_mib.iter();
+            wait_while_space_grows(|| readings.next().unwrap() << 20, Duration::ZERO);
+            assert_eq!(readings.len(), 0, "{free_mib:?}");
+        }
+    }
 
     #[test]
     fn stolen_time_counts_as_busy_and_waiting_for_the_disk_does_not() {

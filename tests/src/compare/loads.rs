@@ -11,11 +11,9 @@ use super::one::number_at;
 use super::side::{Side, SystemKind};
 use super::warm_up::WarmUpRule;
 use super::{Metric, Pairing, Plan, Target, disk, java};
+use crate::host::{self, CpuTimes};
 use crate::topics;
 use crate::wire::Connection;
-
-/// Pause after each run, so that written data reaches the disk and deleted files are removed.
-const PAUSE_AFTER_RUN: Duration = Duration::from_secs(2);
 
 /// With this many partitions or more, Kafka keeps creating or deleting files for seconds after it responds.
 const MANY_PARTITIONS: i32 = 100;
@@ -164,8 +162,7 @@ impl Load {
         scenario: &'static str,
     ) -> Self {
         (self.duration, self.topic, self.scenario) = (Some(time), name, scenario);
-        // Skip the raw disk measurement. It would run while the disk is still busy deleting the gigabytes
-        // that such a long run writes.
+        // Skip the raw disk measurement, whose one second says little about such a long run.
         self.message_bytes = None;
         self
     }
@@ -249,10 +246,13 @@ impl Load {
     fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Metric> {
         side.create_topic(self.topic, self.partitions, pairing.topic_configs(side.kind()));
         self.wait_for_partitions(side);
+        let cpu_before = CpuTimes::now();
         let (report, cpu_seconds) = self.produce(side, time);
+        let steal_percent = CpuTimes::now().since(cpu_before).steal_percent;
         let targets =
             self.durable_targets.as_ref().filter(|_| pairing == Pairing::Durable).unwrap_or(&self.targets);
         let mut metrics = self.metrics(targets, &report, cpu_seconds);
+        metrics.push(Metric::new(self.scenario, "steal time", "%", steal_percent));
         for (remaining_readers, reader) in (0..self.readers.len()).rev().zip(self.readers) {
             let read = reader.run(self, side, if remaining_readers == 0 { DELETE_TOPIC_FLAG } else { "" });
             // The readers' targets apply only to the comparison with Kafka's default configuration.
@@ -261,8 +261,8 @@ impl Load {
                 ..metric
             }));
         }
-        crate::host::sync_disks();
-        std::thread::sleep(PAUSE_AFTER_RUN);
+        host::sync_disks();
+        host::wait_for_deletions();
         self.wait_for_partitions(side);
         metrics
     }
