@@ -4,12 +4,15 @@
 use std::ffi::OsString;
 
 use chronik_core_cli::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
+use chronik_core_cli::cluster::recover_partitions::RecoverPartitionsArgs;
 use chronik_core_cli::security::args::{AclArgs, SecurityCommand, UserArgs};
 use chronik_core_mirror::command::args::MirrorArgs;
-use clap::{Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::config::ConfigCommand;
-use crate::config::cli::{ClusterArgs, LogCommand, StartArgs, StoreArgs};
+use crate::config::cli::{ClientArgs, ClusterArgs, LogCommand, StartArgs, StoreArgs};
+
+const RECOVER_PARTITIONS: &str = "recover-partitions";
 
 /// A Kafka-compatible broker.
 #[derive(Clone, Debug, Parser)]
@@ -30,12 +33,61 @@ impl Cli {
     /// # Errors
     /// If the command line is invalid. clap also returns `--help` and `--version` as errors.
     pub fn parse_with_default_command(args: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let mut args: Vec<OsString> = args.into_iter().collect();
-        let first = args.get(1).and_then(|arg| arg.to_str());
-        if first.is_some_and(|arg| arg.starts_with("--") && arg != "--help" && arg != "--version") {
-            args.insert(1, "start".into());
-        }
-        Self::try_parse_from(args)
+        Self::try_parse_from(with_default_command(args))
+    }
+}
+
+fn with_default_command(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut args: Vec<OsString> = args.into_iter().collect();
+    let first = args.get(1).and_then(|arg| arg.to_str());
+    if first.is_some_and(|arg| arg.starts_with("--") && arg != "--help" && arg != "--version") {
+        args.insert(1, "start".into());
+    }
+    args
+}
+
+/// A parsed command line, including the commands for which the exported enums have no variant. Internal.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum Invocation {
+    /// A command of [`Cli`].
+    Exported(Box<Cli>),
+    /// `cluster recover-partitions`, with the connection flags and the timeout in seconds.
+    RecoverPartitions(Box<(RecoverPartitionsArgs, ClientArgs, u64)>),
+}
+
+impl Invocation {
+    /// Returns the definition of all commands.
+    #[must_use]
+    pub fn command() -> clap::Command {
+        let recover = RecoverPartitionsArgs::augment_args(clap::Command::new(RECOVER_PARTITIONS));
+        let order = Vec::from_iter(Cli::command().get_subcommands().map(|one| one.get_name().to_owned()));
+        // A changed subcommand moves to the end, so all are visited to keep their order.
+        order.iter().fold(Cli::command(), |server, name| {
+            server.mut_subcommand(
+                name,
+                |one| if name == "cluster" { one.subcommand(recover.clone()) } else { one },
+            )
+        })
+    }
+
+    /// Parses a command line, like [`Cli::parse_with_default_command`].
+    ///
+    /// # Errors
+    /// If the command line is invalid, or asks for the help or the version.
+    pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        let matches = Self::command().try_get_matches_from(with_default_command(args))?;
+        let cluster = matches.subcommand_matches("cluster");
+        let Some(flags) = cluster.and_then(|cluster| cluster.subcommand_matches(RECOVER_PARTITIONS)) else {
+            return Cli::from_arg_matches(&matches).map(|cli| Self::Exported(Box::new(cli)));
+        };
+        let (args, client) =
+            (RecoverPartitionsArgs::from_arg_matches(flags)?, ClientArgs::from_arg_matches(flags)?);
+        Ok(Self::RecoverPartitions(Box::new((
+            args,
+            client,
+            flags.get_one("timeout").copied().unwrap_or_default(),
+        ))))
     }
 }
 
@@ -166,7 +218,25 @@ mod tests {
 
     #[test]
     fn clap_definition_is_consistent() {
-        <Cli as clap::CommandFactory>::command().debug_assert();
+        Invocation::command().debug_assert();
+    }
+
+    #[test]
+    fn recover_partitions_needs_a_selection_and_takes_the_flags_of_cluster() {
+        let read = |line: &str| {
+            Invocation::parse(format!("chronik-server cluster {line}").split(' ').map(OsString::from))
+        };
+        for line in [
+            "-b h:1 --timeout 5 recover-partitions --topic t",
+            "recover-partitions --dead-nodes 4,5 -b h:1 --timeout 5",
+        ] {
+            let Ok(Invocation::RecoverPartitions(parsed)) = read(line) else { panic!("{line}") };
+            assert_eq!((parsed.1.bootstrap.as_deref(), parsed.2), (Some("h:1"), 5), "{line}");
+        }
+        for flags in ["--accept-loss", "--dead-nodes 4 --partition 0", "--topic t --dry-run --accept-loss"] {
+            assert!(read(&format!("recover-partitions {flags}")).is_err(), "{flags}");
+        }
+        assert!(matches!(read("status"), Ok(Invocation::Exported(_))));
     }
 
     #[test]

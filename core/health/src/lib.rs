@@ -3,6 +3,8 @@
 //!
 //! Invariant: only [`Condition::partitions`] has names of topics, so the rest may be shown without authentication.
 
+#[doc(hidden)]
+pub mod recovery;
 pub mod scrub;
 
 use std::fmt;
@@ -74,7 +76,8 @@ kinds! {
     ShardUnresponsive "shard_unresponsive" Critical "check the node's CPU and disk, and restart it if this lasts",
     DiskStalled "disk_stalled" Critical "check the disk and the kernel log",
     DiskFull "disk_full" Critical "delete records or topics, lower their retention, or add space",
-    PartitionsOffline "partitions_offline" Critical "start or reconnect the nodes that have the replicas",
+    PartitionsOffline "partitions_offline" Critical "start or reconnect the nodes that have the replicas; if they are gone for good, run `cluster recover-partitions`",
+    DirectoryWaiting "directory_waiting" Critical "mount the node's disk and restart the node, or start the other replicas; if the disk is gone for good, run `cluster recover-partitions`",
     UnderMinIsr "under_min_isr" Critical "start or reconnect the nodes whose replicas are not in sync",
     ReplicaCorrupt "replica_corrupt" Critical "start the other replicas, or see the server log for how to repair this one",
     SegmentUnrepairable "segment_unrepairable" Critical "start the other replicas and check the free space; without an intact replica, restore the file that the server log names",
@@ -86,6 +89,7 @@ kinds! {
     PartialNetwork "partial_network" Degraded "allow connections between the raft ports of all nodes in both directions",
     DiskSlow "disk_slow" Degraded "check the node's disk, and its limits on I/O and CPU",
     UnderReplicated "under_replicated" Degraded "start the missing nodes, or wait until their replicas have caught up",
+    ReplicasDiffer "replicas_differ" Degraded "wait until the replicas are refilled; start their nodes, or remove those that are gone for good",
     SegmentCorrupt "segment_corrupt" Degraded "wait for the repair, and check the disk",
     MirrorStalled "mirror_stalled" Degraded "check the source cluster and the connection to it",
     StoreProblem "store_problem" Warning "run `store check`",

@@ -98,6 +98,8 @@ pub struct BalancerView {
     pub config: Arc<BalancerConfig>,
     /// The marks. One may outlast its move for a moment.
     pub marks: Arc<Marks>,
+    /// Here, because [`crate::snapshot::Snapshot`] is released and so keeps its fields.
+    pub(crate) membership: crate::membership::MembershipView,
 }
 
 /// What new partitions should avoid. The active controller keeps this in memory.

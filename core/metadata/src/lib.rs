@@ -6,6 +6,7 @@
 //!   serialized form.
 //! - `controller`: converts admin requests to commands.
 //! - `placement`: replica assignment.
+//! - `membership`: which replicas are lost, and the recovery of partitions that have lost their majority.
 //! - `snapshot`: the view of the metadata that every shard reads.
 //! - `producer_ids`, `security`, `store`, `mirror` and `client_metrics`.
 //! - `freshness`: limits how long a node may use ACLs that could be stale.
@@ -34,6 +35,8 @@ pub mod freshness;
 pub(crate) mod groups;
 pub mod image;
 pub mod initial_users;
+#[doc(hidden)]
+pub mod membership;
 pub mod mirror;
 pub mod names;
 #[doc(hidden)]

@@ -8,12 +8,25 @@ use std::sync::Arc;
 use chronik_core_config::layers::ConfigMap;
 use chronik_wal_format::types::NodeId;
 
+use crate::command::Command;
 use crate::names::SCHEMAS;
 use crate::snapshot::Snapshot;
 use crate::state::{MetadataState, Topic};
 
 /// Cluster feature: the registry has been on, so older nodes are rejected. It is never revoked.
 pub(crate) const REGISTRY: &str = "registry";
+
+/// A counter of the recoveries that may have shortened `_schemas`.
+const RECOVERIES: &str = "registry.recoveries";
+
+/// Returns the command that makes the registry read `_schemas` again, and skip the ids that it may have lost
+/// (core/docs/safety.md, rule 38).
+pub(crate) fn recovery_command(state: &MetadataState) -> Command {
+    Command::SetFeature {
+        name: RECOVERIES.to_owned(),
+        level: state.feature_level(RECOVERIES).saturating_add(1),
+    }
+}
 
 /// The reason why a client may not change `_schemas`.
 pub const OWNED_REASON: &str =
@@ -34,13 +47,29 @@ pub fn is_usable(configs: &ConfigMap, partitions: usize) -> bool {
 pub struct RegistryNodes {
     has_been_on: bool,
     nodes: Arc<[NodeId]>,
+    recoveries: i16,
 }
 
 impl RegistryNodes {
     pub(crate) fn of(state: &MetadataState) -> Self {
         let has_been_on = state.feature_level(REGISTRY) > 0;
         let serves = |node: &NodeId| has_been_on && state.feature_level(&node_feature(*node)) > 0;
-        Self { has_been_on, nodes: state.brokers().keys().copied().filter(serves).collect() }
+        let nodes = state.brokers().keys().copied().filter(serves).collect();
+        Self { has_been_on, nodes, recoveries: state.feature_level(RECOVERIES) }
+    }
+
+    /// Returns the number of recoveries that may have shortened `_schemas`. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recoveries(&self) -> i16 {
+        self.recoveries
+    }
+
+    /// Returns the id of the present history of `_schemas`, which is its topic id until it is recovered. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_id(&self, topic: uuid::Uuid) -> uuid::Uuid {
+        uuid::Uuid::from_u128(topic.as_u128() ^ u128::from(self.recoveries.unsigned_abs()))
     }
 
     /// Returns whether the registry has ever been on. If so, nodes that do not support it are rejected.

@@ -216,7 +216,7 @@ impl Fetcher<'_> {
                     self.reset_partition(group, Some(reason.to_owned()), RETRY_BACKOFF);
                 }
             }
-            self.update_progress(group, |progress| progress.record_high_watermark(position.high_watermark.0));
+            self.update_progress(group, |progress| progress.reset_high_watermark(position.high_watermark.0));
         }
     }
 

@@ -80,6 +80,12 @@ impl PartitionProgress {
         self.update();
     }
 
+    /// Records the high watermark of a new leader, which is lower than before if the partition was recovered.
+    pub(super) fn reset_high_watermark(&mut self, end: i64) {
+        self.high_watermark = None;
+        self.record_high_watermark(end);
+    }
+
     fn update(&mut self) {
         let newest = self.source_offsets.map(|(_, high_watermark, at)| (high_watermark, at));
         if let Some((_, at)) =

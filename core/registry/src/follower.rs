@@ -10,7 +10,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use chronik_core_metadata::names::SCHEMAS;
 use chronik_core_metadata::snapshot::TopicView;
 use chronik_core_registry_state::{ApiError, Code, State};
 use chronik_core_shard::clients::special::{EARLIEST, LATEST};
@@ -86,7 +85,8 @@ impl Follower {
         let (mut is_current, mut is_reported) = (false, false);
         while self.is_needed() {
             let snapshot = self.log.snapshot.load_full();
-            let topic = snapshot.topic(SCHEMAS);
+            let topic = crate::log::schemas(&snapshot);
+            let topic = topic.as_deref();
             let is_following = is_current
                 && self.failure.load().is_none()
                 && snapshot.registry.is_served_by(snapshot.node) == self.is_served

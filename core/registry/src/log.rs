@@ -24,6 +24,13 @@ const TIMEOUT_MS: u32 = 2_000;
 /// Interval at which a waiting call checks whether the leader has changed.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Returns `_schemas` with the id of its present history. After a recovery, each node therefore reads it again, and its
+/// leader rejects changes that were planned against the earlier history.
+pub(crate) fn schemas(snapshot: &Snapshot) -> Option<Arc<TopicView>> {
+    let topic = snapshot.topic(SCHEMAS)?;
+    Some(Arc::new(TopicView { id: snapshot.registry.log_id(topic.id), ..TopicView::clone(topic) }))
+}
+
 pub(crate) struct Log {
     pub(crate) shards: Box<dyn Shards>,
     pub(crate) snapshot: Arc<ArcSwap<Snapshot>>,
@@ -69,10 +76,10 @@ impl Log {
             let reply = self.send_to_controller(ControllerRequest::READ_BARRIER, TIMEOUT_MS);
             let Some(ControllerReply::AutoCreate(_)) = reply else { return Err(no_controller()) };
         }
-        match self.snapshot.load().topic(SCHEMAS) {
+        match schemas(&self.snapshot.load()) {
             Some(topic) if !is_usable(&topic.overrides, topic.partitions.len()) => Err(Code::Storage
                 .error("The topic _schemas must have one partition and the config cleanup.policy=compact")),
-            topic => Ok(topic.cloned()),
+            topic => Ok(topic),
         }
     }
 
@@ -110,7 +117,7 @@ impl Log {
     }
 
     fn exchange(&self, topic: Uuid, request: LogRequest<'_>) -> Result<LogResponse, ApiError> {
-        let current_leader = || self.snapshot.load().partition(&topic, 0)?.leader;
+        let current_leader = || self.snapshot.load().topic(SCHEMAS)?.partition(0)?.leader;
         let no_leader = || Code::NoLeader.error("The topic _schemas has no leader");
         let leader = current_leader().ok_or_else(no_leader)?;
         let failed = |reason: &str| {

@@ -65,7 +65,11 @@ impl LogResponse {
 #[must_use]
 pub fn to_shard_request(mut frame: Bytes, snapshot: &Snapshot) -> Option<(RaftGroupId, Request)> {
     let (kind, topic_id) = (frame.try_get_u8().ok()?, Uuid::from_u128(frame.try_get_u128().ok()?));
-    let group = snapshot.topic(SCHEMAS).filter(|topic| topic.id == topic_id)?.partition(0)?.group;
+    let group = snapshot
+        .topic(SCHEMAS)
+        .filter(|topic| snapshot.registry.log_id(topic.id) == topic_id)?
+        .partition(0)?
+        .group;
     let (current_epoch, isolation) = (LeaderEpoch::UNKNOWN, Isolation::ReadUncommitted);
     let request = match kind {
         0 => {

@@ -68,6 +68,16 @@ impl Shard {
             } else if self.is_leaderless(partition) {
                 add(Kind::PartitionsOffline, group, "replicas on this node have no leader");
             }
+            // A replica that is catching up has yet to get the entry that explains its log start.
+            let is_in_sync =
+                || context.partition_view(group).is_some_and(|view| view.in_sync.contains(&context.node));
+            if context.is_log_start_uncertain(group) && is_in_sync() {
+                add(
+                    Kind::ReplicasDiffer,
+                    group,
+                    "replicas on this node lack their oldest records, which another replica may have",
+                );
+            }
             if !matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
                 continue;
             }
@@ -90,6 +100,13 @@ impl Shard {
             }
             if partition.in_sync.count() < view.replicas.len() {
                 add(Kind::UnderReplicated, group, "partitions led by this node are under-replicated");
+            }
+            if view.replicas.iter().any(|replica| context.lacks_records(group, replica.peer)) {
+                add(
+                    Kind::ReplicasDiffer,
+                    group,
+                    "partitions led by this node have a replica that lacks the oldest records",
+                );
             }
             if view.is_reassigning() {
                 add(Kind::Reassigning, group, "partitions led by this node are being reassigned");
@@ -162,19 +179,15 @@ impl Shard {
                 Some(Impairment::DiskFull) | None => {}
             }
         }
-        // No replica is left to report these partitions.
-        let fenced = &context.snapshot.fenced;
-        // A node with a partial network also fences nodes that serve clients.
-        let is_reliable = context.health.of(local_node).impairment != Some(Impairment::PartialNetwork);
-        for topic in context.snapshot.topics.values().filter(|_| is_reliable && !fenced.is_empty()) {
-            for (index, _) in (0..)
-                .zip(&topic.partitions)
-                .filter(|(_, view)| view.nodes().all(|node| fenced.contains(&node)))
-            {
+        self.controller.iter().for_each(|controller| controller.add_waiting_directories(conditions));
+        // No replica may be left to report these partitions.
+        let snapshot = &context.snapshot;
+        for topic in snapshot.topics.values() {
+            for (index, _) in (0..).zip(&topic.partitions).filter(|(_, view)| snapshot.lacks_majority(view)) {
                 conditions.add_partition(
                     Kind::PartitionsOffline,
                     local_node.0,
-                    "partitions have no leader, because all their replicas are down",
+                    "partitions have no leader, because too many of their replicas are down or lost",
                     (&topic.name, index),
                 );
             }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_core_config::broker::BrokerConfig;
+use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::snapshot::{PartitionView, Snapshot};
 use chronik_net_codec::ErrorCode;
@@ -31,7 +32,7 @@ use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, Produc
 use super::open::CorruptReplica;
 use super::partition::{Partition, Waiter, WaiterKind};
 use super::remote::Remote;
-use super::replication::replaced_replicas;
+use super::replication::{LogStarts, replaced_replicas};
 use super::shutdown::Stopping;
 use super::storage::lost_files::LostFiles;
 use super::storage::repair::kept_copy::RetainedReplicaChecks;
@@ -73,7 +74,10 @@ pub(crate) struct ShardContext {
     /// Partitions of this shard whose log is corrupt. They are not served.
     pub(super) corrupt: BTreeMap<RaftGroupId, CorruptReplica>,
     pub(super) lost_files: BTreeMap<RaftGroupId, LostFiles>,
+    /// The partitions whose Raft groups belong to this shard, whether or not this node has a replica.
+    pub(super) partition_keys: BTreeMap<RaftGroupId, PartitionKey>,
     pub(super) retained_replica_checks: RetainedReplicaChecks,
+    pub(super) log_starts: LogStarts,
     pub(super) snapshot: Arc<Snapshot>,
     /// Nodes whose peer connections are up.
     pub(super) nodes_up: BTreeSet<NodeId>,
@@ -181,7 +185,7 @@ impl ShardContext {
     /// Returns the current term if this replica leads the Raft group and may serve requests.
     pub(super) fn leader_term(&self, group: RaftGroupId) -> Result<Term, ProduceOutcome> {
         match self.driver.leadership(group) {
-            Some(Leadership::Leader { term }) => Ok(term),
+            Some(Leadership::Leader { term }) if !self.is_frozen(group) => Ok(term),
             Some(_) => Err(self.not_leader_outcome(group)),
             None => Err(ProduceOutcome::rejected(self.missing_partition_error(group))),
         }
@@ -194,7 +198,7 @@ impl ShardContext {
             Some(Leadership::Leader { .. }) if partition.is_being_restored() => {
                 Err(ErrorCode::KafkaStorageError)
             }
-            Some(Leadership::Leader { term }) => Ok((partition, term)),
+            Some(Leadership::Leader { term }) if !self.is_frozen(group) => Ok((partition, term)),
             _ => Err(ErrorCode::NotLeaderOrFollower),
         }
     }
@@ -245,10 +249,12 @@ impl ShardContext {
         (leader.node != self.node).then_some(LeaderHint { node: leader.node, epoch: leader.epoch })
     }
 
-    /// Returns the error code for a partition that this shard does not have.
+    /// Returns the error code for a partition that this shard does not have. Clients look for another leader only if
+    /// they are told that the partition exists.
     pub(super) fn missing_partition_error(&self, group: RaftGroupId) -> ErrorCode {
         match self.corrupt.contains_key(&group) {
             true => ErrorCode::KafkaStorageError,
+            false if self.partition_keys.contains_key(&group) => ErrorCode::NotLeaderOrFollower,
             false => ErrorCode::UnknownTopicOrPartition,
         }
     }
@@ -279,7 +285,7 @@ impl ShardContext {
     /// are fewer.
     ///
     /// A replica that is being added counts only once it has caught up and become a voter, so a reassignment
-    /// never causes writes to be rejected.
+    /// never causes writes to be rejected. The exception is a recovered partition, which had those replicas before.
     pub(super) fn required_in_sync(&self, group: RaftGroupId) -> usize {
         let Some(partition) = self.partitions.get(&group) else { return 0 };
         let configured = partition.config.min_insync_replicas as usize;
@@ -288,7 +294,11 @@ impl ShardContext {
             return configured;
         }
         let assigned = self.partition_view(group).map_or(0, |view| view.replicas.len() - view.adding.len());
-        configured.min(assigned.max(voter_count))
+        let recovery = self.partition_key(group).and_then(|key| self.snapshot.recovery(key));
+        let restored = recovery.zip(self.partition_view(group)).map_or(0, |(recovery, view)| {
+            if recovery.is_refilling { view.target().len() } else { recovery.nodes.len() }
+        });
+        configured.min(assigned.max(restored).max(voter_count))
     }
 
     /// Records that a follower has responded. Produce requests may be waiting for more replicas than a
@@ -329,14 +339,20 @@ impl ShardContext {
         self.snapshot.partition(&name.topic_id, name.index)
     }
 
-    /// Returns this node's replica of a partition, if this shard owns the partition. Returns `None` while the
-    /// node is registered with another data directory, because the replicas in the metadata then belong to
-    /// that directory.
+    /// Returns the topic id and the index of a partition whose Raft group belongs to this shard.
+    pub(super) fn partition_key(&self, group: RaftGroupId) -> Option<PartitionKey> {
+        self.partition_keys.get(&group).copied()
+    }
+
+    /// Returns this node's replica of a partition, if this shard owns the partition. Returns `None` if that replica
+    /// belongs to another data directory: an earlier one of this node, or the one that is still registered
+    /// (core/docs/safety.md, rule 8).
     pub(super) fn local_peer_id(&self, partition: &PartitionView) -> Option<PeerId> {
         if shard_of(partition.group, self.shard_count) != self.id || !self.is_registered(&self.snapshot) {
             return None;
         }
-        partition.replica_on(self.node).map(|replica| replica.peer)
+        let own = partition.replica_on(self.node).filter(|replica| !self.snapshot.is_lost(*replica));
+        own.map(|replica| replica.peer)
     }
 
     /// Returns whether this node is registered with its current data directory.
@@ -358,8 +374,15 @@ impl ShardContext {
     /// peer connection comes up. Replicas that have been replaced are also reported as unreachable. Otherwise
     /// the leader would wait for them, and keep the Raft group active while their replacements catch up.
     pub(super) fn report_unreachable(&mut self, group: RaftGroupId, known: &[Replica]) {
+        let assigned = self.partition_view(group).map(|view| view.replicas.clone()).unwrap_or_default();
         let Some(partition) = self.partitions.get_mut(&group) else { return };
-        let replaced = replaced_replicas(&partition.members);
+        let (key, mut replaced) = (
+            PartitionKey(partition.name.topic_id, partition.name.index),
+            replaced_replicas(&partition.members),
+        );
+        for replica in assigned.iter().filter(|replica| self.snapshot.is_excluded(key, **replica)) {
+            replaced.extend(Some(replica.peer).filter(|peer| !replaced.contains(peer)));
+        }
         let before = std::mem::replace(&mut partition.gone, replaced);
         let is_lost = |member: &&Replica| {
             let is_unreachable = !self.nodes_up.contains(&member.node) && !known.contains(member);
@@ -394,6 +417,9 @@ impl ShardContext {
         let target = if before == KafkaOffset(-1) { partition.high_watermark } else { before };
         if target < KafkaOffset(0) || target > partition.high_watermark {
             return Some(Err(ErrorCode::OffsetOutOfRange));
+        }
+        if target <= partition.log_start && self.is_log_start_uncertain(group) {
+            return Some(Err(ErrorCode::NotLeaderOrFollower));
         }
         if target <= partition.log_start {
             return Some(Ok(partition.log_start));

@@ -406,6 +406,8 @@ pub(crate) enum Timer {
     StoreRate,
     /// Run time-based cleanup: expired segments, expired producers, renamed files.
     Periodic,
+    /// A replica that a recovery has chosen tries again to become the only voter.
+    Recovery,
     /// The scrubber's rate allows its next read.
     Scrub,
 }

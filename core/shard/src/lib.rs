@@ -14,6 +14,7 @@
 //! | `coordinators/` | consumer groups and transactions on the partitions that this shard leads |
 //! | `shares/` | records acquired by share group members on the partitions that this shard leads |
 //! | `creation.rs` | creating new partitions, a few at a time |
+//! | `recovery.rs` | continuing a partition that has lost its majority from the local replica |
 //! | `watermarks.rs` | shard 0 only: high watermark requests to leaders on other nodes, for group lag |
 //! | `controller/` | shard 0 only: the metadata quorum |
 //!
@@ -51,6 +52,7 @@ pub mod message;
 pub use chronik_core_shard_metrics as metrics;
 pub mod open;
 pub use chronik_core_shard_partition as partition;
+mod recovery;
 mod remote;
 pub mod replication;
 pub mod report;
@@ -91,7 +93,8 @@ use self::tiering::Tiering;
 pub use self::tiering::{PartitionObjects, TieringStats};
 use chronik_core_coordinator::GroupRequest;
 use chronik_core_coordinator::modern::FastHeartbeat;
-use chronik_core_coordinator::share::{Operation, ShareMessage};
+use chronik_core_coordinator::share::{Operation, ShareMessage, ShareState};
+use chronik_core_metadata::membership::ReplicaMessage;
 use chronik_wal::shard_wal::commit_pacing::CommitPacing;
 
 use self::replication::Replication;
@@ -355,7 +358,17 @@ impl Shard {
                 self.clients.produce_dead_letters(context, from, group, message)
             }
             (false, Operation::End) => ShareLeaders::report_high_watermark(context, from, group, &message),
-            (false, _) => {
+            (false, operation) => {
+                if operation == Operation::Read && context.snapshot.may_lack_share_state() {
+                    // The group's coordinator creates the state only once.
+                    let state = ShareState { start_offset: -1, ..ShareState::default() };
+                    let ensure =
+                        ShareMessage { operation: Operation::Ensure, number: 0, state, ..message.clone() };
+                    let wait =
+                        self.coordinators.shares.request(context, Requester::Node(from), group, ensure);
+                    self.request_metadata_for(wait);
+                }
+                let context = &mut self.context;
                 let wait = self.coordinators.shares.request(context, Requester::Node(from), group, message);
                 self.request_metadata_for(wait);
             }
@@ -367,9 +380,10 @@ impl Shard {
         self.health.on_message(from);
         match message {
             PeerMessage::Status(body) => self.health.status_received(&mut self.context, from, &body),
-            PeerMessage::Repair { group, body } => {
-                self.storage.on_repair_message(&mut self.context, from, group, body)
-            }
+            PeerMessage::Repair { group, body } => match ReplicaMessage::decode(&body) {
+                Some(message) => self.on_replica_message(from, group, message),
+                None => self.storage.on_repair_message(&mut self.context, from, group, body),
+            },
             PeerMessage::Raft { group, message } => self.on_raft_message(from, group, message),
             PeerMessage::Heartbeats(list) => {
                 for (group, message) in list {

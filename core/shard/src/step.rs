@@ -112,7 +112,8 @@ impl Shard {
             self.storage.count_direct_bytes(wal_write.direct_len());
             self.context.outputs.turn = Some(wal_write);
         }
-        has_more_work |= has_more_to_create || self.clients.has_deliverable_read_ahead();
+        has_more_work |=
+            self.clients.end_step() || has_more_to_create || self.clients.has_deliverable_read_ahead();
         has_more_work || (waits_for_commits && self.context.has_space_to_produce())
     }
 
@@ -219,6 +220,7 @@ impl Shard {
                 Timer::Throttle => self.replication.throttle_due(&mut self.context),
                 Timer::StoreRate => self.context.remote.cache.wake_blocked(),
                 Timer::Scrub => self.storage.scrub_due(&mut self.context),
+                Timer::Recovery => self.continue_recovered_replicas(),
                 Timer::Periodic => self.run_periodic_tasks(),
             }
         }
@@ -277,6 +279,8 @@ impl Shard {
         self.health.check(&mut self.context);
         self.advance_lost_files();
         self.storage.announce_corruption(&mut self.context);
+        self.continue_recovered_replicas();
+        self.replication.compare_log_starts(&mut self.context);
         let requests = self.replication.request_new_peer_ids(&self.context);
         requests.into_iter().for_each(|(request, timeout_ms)| self.send_to_controller(request, timeout_ms));
         self.coordinators.retry_loading();
@@ -336,6 +340,7 @@ impl Shard {
         partition.fail_waiters(&mut completed);
         partition.install(*log_start, data, limits, wall_ms);
         partition.logged_start = (log_start.offset, installed.turn);
+        self.context.log_starts.check(partition);
         if *group == RaftGroupId::METADATA {
             self.with_controller(|controller, context| {
                 controller.install_metadata_image(context, log_start.index, data);
@@ -447,6 +452,7 @@ impl Shard {
             self.clients.reject_verifications(&mut self.context, group);
         } else {
             self.became_leader(group);
+            self.replication.compare_log_start(&mut self.context, group);
         }
         if is_leader && is_planted(Bug::ProducersForgotten) {
             let limits = producer_limits(&self.context.config);

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_config::topic::TopicConfig;
 use chronik_core_coordinator::share::ShareCoordinator;
-use chronik_core_metadata::command::ConfigScope;
+use chronik_core_metadata::balancer::{self, PartitionKey};
+use chronik_core_metadata::command::{ConfigScope, Replica};
+use chronik_core_metadata::membership;
 use chronik_core_metadata::names::{CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
 use chronik_core_metadata::snapshot::{Snapshot, TopicView};
 use chronik_core_metadata::state::{Change, Topic};
@@ -42,6 +44,7 @@ impl Shard {
             self.context.config = snapshot.config.clone();
             self.coordinators.configure(&self.context);
         }
+        let has_new_exclusions = snapshot.has_new_exclusions(&self.context.snapshot);
         self.context.snapshot = snapshot;
         self.coordinators.set_topics(&self.context);
         let mut newest_group = None;
@@ -72,10 +75,13 @@ impl Shard {
                     }
                 }
                 Change::ConfigsChanged(ConfigScope::Group(_) | ConfigScope::ClientMetrics(_)) => {}
-                Change::FeatureChanged(name) if chronik_core_metadata::balancer::is_mark(name) => {}
+                Change::FeatureChanged(name) if balancer::is_mark(name) || membership::is_mark(name) => {}
                 Change::ConfigsChanged(_) | Change::FeatureChanged(_) => self.configure_all_topics(),
                 _ => {}
             }
+        }
+        if has_new_exclusions {
+            self.exclude_replicas();
         }
         let rates = |config: &BrokerConfig| {
             (config.leader_replication_throttled_rate, config.follower_replication_throttled_rate)
@@ -91,10 +97,31 @@ impl Shard {
         }
     }
 
+    /// Stops exchanging messages with the replicas that are lost, or that a recovery has left out.
+    fn exclude_replicas(&mut self) {
+        let (context, snapshot) = (&self.context, &self.context.snapshot);
+        let affected = context.partitions.values().filter(|partition| {
+            let key = PartitionKey(partition.name.topic_id, partition.name.index);
+            let is_new = |member: &Replica| {
+                snapshot.is_excluded(key, *member) && !partition.gone.contains(&member.peer)
+            };
+            partition.group != RaftGroupId::METADATA && partition.members.iter().any(is_new)
+        });
+        for (group, members) in
+            Vec::from_iter(affected.map(|partition| (partition.group, partition.members.clone())))
+        {
+            self.context.report_unreachable(group, &members);
+        }
+        self.continue_recovered_replicas();
+    }
+
     fn add_partitions(&mut self, topic: &Topic, first: usize) {
         // The topic may have been deleted before this snapshot was published.
         let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
         for (partition_index, partition) in (0i32..).zip(&view.partitions).skip(first) {
+            if self.context.snapshot.shard_of(partition.group) == self.context.id {
+                self.context.partition_keys.insert(partition.group, PartitionKey(topic.id, partition_index));
+            }
             if self.context.local_peer_id(partition).is_none() {
                 continue;
             }
@@ -147,7 +174,10 @@ impl Shard {
             return;
         }
         let current_peer = self.context.driver.state(group).map(|state| state.peer);
-        if current_peer.is_some() && current_peer == own_peer {
+        let key = PartitionKey(topic.id, partition_index);
+        if current_peer
+            .is_some_and(|peer| Some(peer) == own_peer || self.context.is_earlier_member(key, peer))
+        {
             self.context.apply_assignment(group, partition.replicas.to_vec());
             self.replication.drive_membership(&mut self.context, group);
             self.replication.recheck_preferred_leader(&self.context, group);
@@ -162,6 +192,11 @@ impl Shard {
         let partition = &topic.partitions[partition_index];
         let Some(peer) = self.context.local_peer_id(partition) else { return };
         if self.context.corrupt.contains_key(&partition.group) {
+            return;
+        }
+        // A recovery that continues from a log must never start without it.
+        let recovery = self.context.snapshot.awaited_recovery(PartitionKey(topic.id, partition_index as i32));
+        if recovery.is_some_and(|recovery| recovery.peer != peer || recovery.source.is_some()) {
             return;
         }
         // If old files are still being deleted, the replica is created when the deletion finishes.
@@ -269,6 +304,7 @@ impl Shard {
 
     fn on_topic_deleted(&mut self, topic: &Topic) {
         for partition in &topic.partitions {
+            self.context.partition_keys.remove(&partition.group);
             self.remove_partition(partition.group, Removal::TopicDeleted);
         }
         self.coordinators.topic_deleted(&self.context, &topic.name, topic.id);
@@ -306,6 +342,7 @@ impl Shard {
         self.complete_waiters(group, completed_waiters);
         let Some(mut partition) = self.context.partitions.remove(&group) else { return };
         self.context.driver.remove_group(group, &mut self.context.wal);
+        self.context.log_starts.forget(group);
         let wal_write = self.context.wal.filling_turn();
         self.storage.retain_files_until_durable(&self.context, group, wal_write);
         self.replication.stop_throttling(&mut self.context, group);
@@ -359,7 +396,7 @@ pub(crate) fn file_limits(topic: &TopicView) -> FileLimits {
 pub fn replaced_directory_error(node: NodeId) -> String {
     format!(
         "node {node} was registered with another data directory, so this one cannot rejoin the cluster. Keep it if \
-         it has topics with one replica: `cluster recover` on a copy makes them readable. To run node {node} here, \
+         it has records that were given up: `cluster recover` on a copy makes them readable. To run node {node} here, \
          stop the other process and restart this one with an empty data directory"
     )
 }

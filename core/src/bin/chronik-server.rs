@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use chronik_core::cli::{Cli, Command};
+use chronik_core::cli::{Command, Invocation};
 use chronik_core::commands::{cluster, config, store};
 use chronik_core::config::cli::{CONFIG_VARIABLE, LogCommand, RepairArgs, StartArgs};
 use chronik_core::config::server::{self, LogFormat, ServerConfig};
@@ -24,7 +24,13 @@ fn main() -> ExitCode {
     // A file size limit then causes an error that names the file, instead of ending the process silently.
     // SAFETY: ignoring a signal installs no handler.
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
-    let cli = Cli::parse_with_default_command(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    let cli = match Invocation::parse(std::env::args_os()).unwrap_or_else(|error| error.exit()) {
+        Invocation::Exported(cli) => *cli,
+        Invocation::RecoverPartitions(parsed) => {
+            let (args, client, timeout_secs) = *parsed;
+            return chronik_core_cli::cluster::recover_partitions::run(&args, &client, timeout_secs);
+        }
+    };
     let outcome = match cli.command.unwrap_or_else(|| Command::Start(Box::default())) {
         Command::Start(args) => start(&args),
         Command::Cluster(args) => return cluster::run(&args),

@@ -128,7 +128,8 @@ pub fn dispatch(
     let record_metrics =
         move || counted.metrics.record_request(api_key, bytes, started.elapsed().as_micros() as u64);
     let response = match request {
-        Request::Produce(request) => {
+        Request::Produce(mut request) => {
+            let header = produce::detach_from_frame(header, &mut request, bytes);
             let on_complete = on_complete();
             let counted = Box::new(move |outcome| {
                 record_metrics();

@@ -6,7 +6,7 @@
 pub const VERSION_MIN: u16 = 1;
 /// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in fragments
 /// ([`FRAGMENTS_FROM`]).
-pub const VERSION_MAX: u16 = REGISTRY_FROM;
+pub const VERSION_MAX: u16 = RECOVERY_FROM;
 /// First protocol version that supports sending frames in fragments.
 pub const FRAGMENTS_FROM: u16 = 2;
 /// First version whose nodes can read the logs of compacted topics.
@@ -37,6 +37,9 @@ pub const SELF_REPAIR_FROM: u16 = 14;
 pub const REPLICA_VERIFICATION_FROM: u16 = 15;
 /// First version whose nodes support the schema registry, schema id validation and load reports.
 pub const REGISTRY_FROM: u16 = 16;
+/// First version whose nodes describe their replicas to each other, and recover partitions. Internal.
+#[doc(hidden)]
+pub const RECOVERY_FROM: u16 = 17;
 
 /// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
 /// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft

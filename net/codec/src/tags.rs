@@ -51,6 +51,11 @@ pub const BALANCER: i32 = DRAINING + 9;
 /// The tag of the load balancer's whole plan in a DescribeLogDirs response (JSON).
 pub const BALANCER_PLAN: i32 = DRAINING + 10;
 
+/// The tag of a recovery of partitions in an UpdateFeatures request without feature updates, and of its result in the
+/// response (both JSON). Internal.
+#[doc(hidden)]
+pub const RECOVERY: i32 = DRAINING + 11;
+
 /// Encodes the value of the [`DRAINING`] or [`REGISTRY`] field in a request.
 pub fn encode_draining_flag(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()

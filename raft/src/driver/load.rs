@@ -1,4 +1,4 @@
-//! Adds recovered and new Raft groups to the driver, and removes groups.
+//! Adds recovered and new Raft groups to the driver, removes groups, and restarts a group with one voter.
 
 use bytes::Bytes;
 use chronik_wal::entry::{FlushPoint, GroupState, HardState, LogEntry, LogSink, LogStart};
@@ -129,7 +129,61 @@ impl Driver {
 
     /// Removes a group and records the removal in the WAL. Returns whether the group existed.
     pub fn remove_group(&mut self, group: RaftGroupId, wal: &mut dyn LogSink) -> bool {
-        let Some(slot) = self.slots_by_id.remove(&group) else { return false };
+        let existed = self.take_group(group).is_some();
+        if existed {
+            wal.put_removed(group);
+        }
+        existed
+    }
+
+    /// Makes this replica the only voter, as `peer` and in at least `term`. It keeps all its entries, and commits them
+    /// (core/docs/safety.md, rule 27). Returns false, and changes nothing, while a write of the group is not durable.
+    /// Internal.
+    ///
+    /// # Errors
+    /// If raft-rs rejects the new state.
+    #[doc(hidden)]
+    pub fn continue_as_sole_voter(
+        &mut self,
+        id: RaftGroupId,
+        peer: PeerId,
+        term: Term,
+        wal: &mut dyn LogSink,
+    ) -> Result<bool, LoadError> {
+        let is_settled = |group: &Group| {
+            group.is_recovered()
+                && group.last_index() == group.storage().tail.last_index()
+                && group.node.raft.raft_log.unstable.entries.is_empty()
+                && group.node.raft.raft_log.unstable.snapshot.is_none()
+                && group.unpersisted.is_empty()
+                && group.unpersisted_conf_change.is_none()
+                && group.pending_compaction.is_none()
+        };
+        if !self.group(id).is_some_and(is_settled) {
+            return Ok(false);
+        }
+        let Some(group) = self.take_group(id) else { return Ok(false) };
+        let (applied, commit, flushed) = (group.applied, group.commit(), group.flushed_index);
+        let term = term.max(Term(group.node.raft.term + 1));
+        self.eviction_queue.extend(group.deferred_eviction_index.map(|up_to| (id, up_to)));
+        let GroupStorage { tail, term_runs, state, .. } = group.node.raft.r.raft_log.store;
+        let configuration = ConfState::from((vec![peer.0], Vec::new()));
+        let state = GroupState {
+            peer,
+            hard: HardState { term, vote: PeerId(0), commit },
+            configuration: encode_configuration(&configuration),
+            // This configuration supersedes all membership changes in the log, committed or not.
+            configuration_index: tail.last_index(),
+            ..state
+        };
+        wal.put_state(id, &state);
+        self.counters.states_written += 1;
+        self.insert_group(id, GroupStorage::new(tail, term_runs, state, configuration), applied, flushed)?;
+        Ok(true)
+    }
+
+    fn take_group(&mut self, group: RaftGroupId) -> Option<Group> {
+        let slot = self.slots_by_id.remove(&group)?;
         self.cancel_election(slot);
         let removed = self.slots[slot].take().expect("a referenced slot holds a group");
         self.update_memory_totals(removed.memory_usage, MemoryUsage::default());
@@ -143,8 +197,7 @@ impl Driver {
         self.newly_woken_slots.remove(&slot);
         self.election_limit.cancel(slot);
         self.free_slots.push(slot);
-        wal.put_removed(group);
-        true
+        Some(removed)
     }
 
     fn insert_group(

@@ -81,8 +81,9 @@ impl Driver {
         // Entries that are already in the log need no memory, and the leader must get an acknowledgement for
         // them.
         let is_in_log = |index, term| index <= log.last_index() && log.match_term(index, term);
-        let mut retained_count =
+        let known_count =
             message.entries.iter().take_while(|entry| is_in_log(entry.index, entry.term)).count();
+        let mut retained_count = known_count;
         let mut bytes = 0;
         for entry in message.entries.iter().skip(retained_count) {
             let bytes_with_entry = bytes + entry_bytes(entry);
@@ -91,6 +92,12 @@ impl Driver {
             }
             bytes = bytes_with_entry;
             retained_count += 1;
+        }
+        if known_count > 0 {
+            // Copied, because Raft drops the known entries, whose shared buffer the new ones would keep in memory.
+            for entry in message.entries.iter_mut().take(retained_count).skip(known_count) {
+                entry.data = bytes::Bytes::copy_from_slice(&entry.data);
+            }
         }
         if retained_count == message.entries.len() {
             return bytes;

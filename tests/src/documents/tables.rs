@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use chronik_core::cli::Cli;
+use chronik_core::cli::Invocation;
 use chronik_core::config::definition::{ConfigDefinition, Support, UpdateMode};
 use chronik_core::config::tables::{broker_configs, group_configs, topic_configs};
 use chronik_net::codec::SUPPORTED;
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Arg, Command};
 
 use super::collect_files;
 use crate::paths;
@@ -98,7 +98,7 @@ pub fn node_file_replacements() -> String {
 /// Renders the reference of all `chronik-server` commands and their flags.
 #[must_use]
 pub fn commands() -> String {
-    let mut server = Cli::command().bin_name("chronik-server");
+    let mut server = Invocation::command().bin_name("chronik-server");
     server.build();
     let mut text = String::new();
     for command in server.get_subcommands_mut().filter(|command| command.get_name() != "help") {

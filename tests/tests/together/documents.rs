@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use chronik_core::cli::Cli;
+use chronik_core::cli::Invocation;
 use chronik_core::config::cli::{
     CONFIG_VARIABLE, KAFKA_CONFIG_VARIABLE, LISTENERS_VARIABLE, PEERS_VARIABLE, SETTINGS, StartArgs,
 };
@@ -255,7 +255,7 @@ fn problem(words: &[String], scripts: &[String]) -> Option<String> {
     let (program, arguments) = words.split_first()?;
     match *program {
         "chronik-server" | "target/release/chronik-server" => {
-            Cli::parse_with_default_command(words.iter().map(Into::into)).err().map(|error| error.to_string())
+            Invocation::parse(words.iter().map(Into::into)).err().map(|error| error.to_string())
         }
         // The manual's chronik-bench commands are checked by chronik-bench's own tests.
         "chronik-bench" => None,

@@ -219,9 +219,45 @@ pub enum Bug {
     BalancerForgetsMoves,
 }
 
+/// More bugs that can be planted. Internal: [`Bug`] is released, and so keeps its variants.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum InternalBug {
+    /// A new data directory gets the peer ids that its node had before it was unregistered.
+    PeerIdInherited,
+    /// A cancelled addition counts as a new copy, so the replica that stays is not verified.
+    CancelledCopyCounts,
+    /// An empty data directory replaces the registered one although partitions still need that one.
+    EarlyTakeover,
+    /// Replicas do not compare their log starts.
+    LogStartsNotCompared,
+}
+
 #[cfg(debug_assertions)]
 thread_local! {
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    static PLANTED_INTERNAL: Cell<Option<InternalBug>> = const { Cell::new(None) };
+}
+
+impl InternalBug {
+    /// Like [`plant`].
+    pub fn plant(bug: Option<Self>) {
+        #[cfg(debug_assertions)]
+        PLANTED_INTERNAL.set(bug);
+        #[cfg(not(debug_assertions))]
+        assert!(bug.is_none(), "bugs are planted in debug builds only");
+    }
+
+    /// Like [`is_planted`].
+    #[must_use]
+    #[inline]
+    pub fn is_planted(self) -> bool {
+        #[cfg(debug_assertions)]
+        return PLANTED_INTERNAL.get() == Some(self);
+        #[cfg(not(debug_assertions))]
+        false
+    }
 }
 
 /// Plants a bug for all subsequent work on this thread. `None` removes it.

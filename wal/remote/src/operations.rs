@@ -15,6 +15,9 @@ use tokio::sync::OnceCell;
 /// Maximum number of objects in one bulk deletion.
 const DELETIONS_MAX: usize = 1_000;
 
+/// A shorter body may be a slice of its connection's read buffer. It is copied, because the cache counts only its length.
+const SHARED_BODY_BYTES_MAX: usize = 512 << 10;
+
 /// Maximum length of an error message, in characters.
 const MESSAGE_CHARS_MAX: usize = 400;
 
@@ -100,7 +103,11 @@ impl Client {
                     .map(|_| StoreResponse::Done)
             }
             StoreRequest::Get(path, range) => {
-                self.store.get_range(&self.path(&path), range).await.map(StoreResponse::Data)
+                let data = self.store.get_range(&self.path(&path), range).await;
+                let is_short = |data: &[u8]| data.len() < SHARED_BODY_BYTES_MAX;
+                data.map(|data| {
+                    StoreResponse::Data(if is_short(&data) { data.to_vec().into() } else { data })
+                })
             }
             StoreRequest::Head(path) => {
                 self.store.head(&self.path(&path)).await.map(|object| StoreResponse::Size(object.size))

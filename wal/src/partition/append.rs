@@ -360,7 +360,9 @@ impl<'a> AppendPlan<'a> {
     fn add_non_batch(&mut self, entry: &LogEntry) {
         let segment = self.active();
         let summary = &mut segment.summary;
-        let non_batch_entry = NonBatchEntry { entry: entry.clone(), position: summary.log_bytes };
+        // Copied, because the segment keeps this entry, whose payload on a follower is a slice of a whole append.
+        let kept = LogEntry { data: Bytes::copy_from_slice(&entry.data), ..entry.clone() };
+        let non_batch_entry = NonBatchEntry { entry: kept, position: summary.log_bytes };
         let raft_len_before = segment.write.raft.len();
         let record = RaftRecord::NonBatch(non_batch_entry.clone());
         record.encode(segment.write.raft_seed, &mut segment.write.raft);

@@ -71,6 +71,8 @@ pub(super) enum Work {
         timestamp: i64,
         from: KafkaOffset,
         up_to: KafkaOffset,
+        /// The timestamp to look for in these batches, if the files have no match.
+        unwritten: (i64, Vec<bytes::Bytes>),
     },
 }
 
@@ -165,9 +167,34 @@ impl FileJob {
             }
             Work::Verify { view, from, max_bytes } => FileDone::Read(view.verify(disk, from, max_bytes)),
             Work::Entries { view, from, max_bytes } => FileDone::Entries(view.entries(disk, from, max_bytes)),
-            Work::OffsetForTimestamp { views, timestamp, from, up_to } => {
-                FileDone::FoundTime(offset_for_timestamp(disk, &views, timestamp, from, up_to))
+            Work::OffsetForTimestamp { views, timestamp, from, up_to, unwritten: (since_ms, batches) } => {
+                let find =
+                    |batch: &bytes::Bytes| crate::records::find_timestamp(batch, since_ms, from).ok()?;
+                let in_files = offset_for_timestamp(disk, &views, timestamp, from, up_to);
+                FileDone::FoundTime(in_files.map(|found| found.or_else(|| batches.iter().find_map(find))))
             }
+        }
+    }
+
+    /// Extends a search of the files by timestamp to `batches`, which are not in the files yet. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn or_search_batches(
+        in_files: Option<Self>,
+        timestamp: i64,
+        from: KafkaOffset,
+        batches: Vec<bytes::Bytes>,
+    ) -> Option<Self> {
+        match in_files {
+            Some(Self(Work::OffsetForTimestamp { views, timestamp: in_files, from, up_to, .. })) => {
+                let unwritten = (timestamp, batches);
+                Some(Self(Work::OffsetForTimestamp { views, timestamp: in_files, from, up_to, unwritten }))
+            }
+            None if !batches.is_empty() => {
+                let (views, unwritten) = (Vec::new(), (timestamp, batches));
+                Some(Self(Work::OffsetForTimestamp { views, timestamp, from, up_to: from, unwritten }))
+            }
+            other => other,
         }
     }
 }

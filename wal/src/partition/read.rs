@@ -408,7 +408,13 @@ impl PartitionLog {
             return None;
         }
         let up_to = up_to_exclusive;
-        Some(FileJob(Work::OffsetForTimestamp { views, timestamp, from, up_to }))
+        Some(FileJob(Work::OffsetForTimestamp {
+            views,
+            timestamp,
+            from,
+            up_to,
+            unwritten: Default::default(),
+        }))
     }
 
     pub(super) fn segment_view(&self, number: usize) -> Option<SegmentView> {

@@ -25,8 +25,8 @@ use crate::types::{KafkaOffset, RaftIndex, Term};
 /// shared header of its `Bytes`, and unused capacity in the ring buffer and the allocator.
 ///
 /// A payload is counted by its own length, although a slice of a larger receive buffer pins that whole
-/// buffer. Callers therefore copy small batches out of large buffers instead of slicing them, which keeps the
-/// estimate within a factor of two.
+/// buffer. The Produce handler therefore copies each batch that does not nearly fill its request. On a follower,
+/// the entries of one append share a buffer, but they are neighbours in one tail and leave it together.
 pub const ENTRY_OVERHEAD_BYTES: usize = size_of::<LogEntry>() + 64;
 
 /// Number of newest entries that a search tries one by one.

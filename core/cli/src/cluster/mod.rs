@@ -1,6 +1,6 @@
 //! `chronik-server cluster …`: inspects and manages a running cluster as an ordinary Kafka client.
 //!
-//! Every command except `recover` and `restore` sends standard Kafka requests to any reachable node
+//! Every command except `recover`, `recover-partitions` and `restore` sends standard Kafka requests to any reachable node
 //! (`--bootstrap`), so Kafka's tools can do whatever these commands do. Runs on the main thread; no shard is
 //! involved.
 //!
@@ -11,6 +11,7 @@
 //! plan/       plans replica and leader moves (pure)
 //! status/     status and health, as a table or JSON (pure)
 //! change.rs   executes plans and waits: drain, add, remove, rebalance, move-leader
+//! recover_partitions.rs  revives partitions that have lost their majority
 //! waiting.rs  finds out why a node does not accept clients yet
 //! ```
 //! Exit codes: 0 success or healthy; 1 failure or unhealthy; 2 invalid command line; 3 no node is reachable.
@@ -20,6 +21,8 @@ mod balancer;
 pub(crate) mod change;
 mod layout;
 pub mod plan;
+#[doc(hidden)]
+pub mod recover_partitions;
 mod status;
 #[cfg(test)]
 pub(crate) mod tests;

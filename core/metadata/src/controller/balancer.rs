@@ -74,7 +74,7 @@ fn assignment(
     PartitionKey(id, partition): PartitionKey,
     nodes: &[NodeId],
 ) -> Option<Command> {
-    let replicas = with_peer_ids(nodes, state.partition(&id, partition)?, state.next_ids().1);
+    let replicas = with_peer_ids(nodes, state.partition(&id, partition)?, state);
     Some(Command::PlaceReplicas { id, partition, replicas })
 }
 

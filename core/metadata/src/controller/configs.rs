@@ -412,13 +412,13 @@ fn merged_list(
     let mut items = split_list(current_list);
     let requested_value = split_list(requested_value);
     match operation {
-        Operation::Subtract => items.retain(|item| !requested_value.contains(item)),
+        Operation::Subtract => {
+            let removed = BTreeSet::from_iter(requested_value);
+            items.retain(|item| !removed.contains(item));
+        }
         _ => {
-            for item in requested_value {
-                if !items.contains(&item) {
-                    items.push(item);
-                }
-            }
+            let mut present: BTreeSet<&str> = items.iter().copied().collect();
+            items.extend(requested_value.into_iter().filter(|item| present.insert(item)));
         }
     }
     Ok(items.join(","))

@@ -8,6 +8,7 @@ use chronik_wal_format::types::{NodeId, PeerId};
 use uuid::Uuid;
 
 use super::{Controller, Plan};
+use crate::balancer::PartitionKey;
 use crate::command::{Command, Replica};
 use crate::names::{CONSUMER_OFFSETS, SCHEMAS, SHARE_STATE, TRANSACTION_STATE};
 use crate::placement::{Candidate, interleave_racks};
@@ -42,7 +43,9 @@ impl Controller {
         if partition.is_some_and(matches_report) {
             let (id, partition, replicas, index) =
                 (*topic, partition_index, report.replicas.clone(), report.index);
-            commands.push(Command::CompletePlacement { id, partition, replicas, index });
+            let completion = Command::CompletePlacement { id, partition, replicas, index };
+            let next_steps = self.recovery_steps_after(PartitionKey(id, partition), &completion);
+            commands.extend([completion].into_iter().chain(next_steps));
         }
         self.finish(commands, (), Vec::new())
     }
@@ -67,8 +70,9 @@ impl Controller {
         lost_replica: Replica,
     ) -> Plan<()> {
         // A replica that a reassignment is removing can still supply the log.
-        let partition =
-            self.speculative.partition(topic, partition_index).filter(|one| one.replicas.len() > 1);
+        let is_recovering = self.speculative.awaits_recovery(PartitionKey(*topic, partition_index));
+        let partition = self.speculative.partition(topic, partition_index);
+        let partition = partition.filter(|one| one.replicas.len() > 1 && !is_recovering);
         let target = partition.map(Partition::target);
         let mut commands = Vec::new();
         if let Some(mut replicas) = target.filter(|target| target.contains(&lost_replica)) {

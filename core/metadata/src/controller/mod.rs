@@ -19,6 +19,7 @@ use std::sync::Arc;
 use chronik_core_config::layers::BrokerLayers;
 use chronik_core_config::topic::is_compacting;
 use chronik_core_config::{schema_validation, tiering};
+use chronik_wal_format::planted::InternalBug;
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -49,6 +50,7 @@ pub mod mutation_quota;
 pub mod partitions;
 mod placer;
 pub mod reassign;
+mod recovery;
 pub mod restore;
 mod tokens;
 pub mod topics;
@@ -174,18 +176,29 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// Registers a broker, unless its registration is unchanged.
+    /// Registers a broker, unless its registration is unchanged. A new data directory gets none of the peer ids that
+    /// its node had before (core/docs/safety.md, rule 8).
     pub fn plan_registration(&mut self, node: NodeId, broker: &Broker) -> Plan<()> {
         let mut commands = Vec::new();
-        if self.speculative.brokers().get(&node) != Some(broker) {
-            commands.push(Command::RegisterBroker {
-                node,
-                directory: broker.directory,
-                incarnation: broker.incarnation,
-                rack: broker.rack.clone(),
-                listeners: broker.listeners.clone(),
-                raft: broker.raft.clone(),
-            });
+        let register = |directory| Command::RegisterBroker {
+            node,
+            directory,
+            incarnation: broker.incarnation,
+            rack: broker.rack.clone(),
+            listeners: broker.listeners.clone(),
+            raft: broker.raft.clone(),
+        };
+        let known = self.speculative.brokers().get(&node);
+        let has_replicas_of_another_directory = known.is_none_or(|known| known.directory != broker.directory)
+            && reassign::replica_count(&self.speculative, node) > 0;
+        if has_replicas_of_another_directory && !InternalBug::PeerIdInherited.is_planted() {
+            commands = self.speculative.mark_new_directory(node, broker.directory);
+            // Every version renews a node's replicas when its registered directory changes. An unregistered node has
+            // none, so it first gets one that no process has.
+            commands.extend(known.is_none().then(|| register(Uuid::nil())));
+        }
+        if known != Some(broker) {
+            commands.push(register(broker.directory));
         }
         self.finish(commands, (), Vec::new())
     }

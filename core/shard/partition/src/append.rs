@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{BatchError, BatchInfo, ProduceLimits, TimestampType};
-use chronik_wal::compress::DecompressCaps;
+use chronik_wal::compress::{Compression, CompressionLevels, DecompressCaps};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::ProducerCheck;
 use chronik_wal::types::{KafkaOffset, RaftIndex, Term};
@@ -62,6 +62,23 @@ pub struct AcceptedBatch {
     pub log_append_time_ms: i64,
 }
 
+/// The codec to which a topic's `compression.type` converts a batch. Internal.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct TargetCodec(Compression, CompressionLevels);
+
+impl TargetCodec {
+    /// Converts a valid batch. Can take a long time.
+    ///
+    /// # Errors
+    /// If the batch cannot be read, or is too large afterwards.
+    pub fn convert(&self, records: &[u8], limits: &ProduceLimits) -> Result<BytesMut, BatchError> {
+        let converted = records::recompress(records, self.0, &self.1, &DecompressCaps::default())?;
+        let (size, limit) = (converted.len(), limits.max_message_bytes);
+        if size > limit { Err(BatchError::TooLarge { size, limit }) } else { Ok(converted) }
+    }
+}
+
 impl Partition {
     /// Checks a batch from a client and makes it ready to be proposed at `next_offset` in `term`.
     pub fn check_append(
@@ -106,7 +123,9 @@ impl Partition {
             Ok(Some(response)) => return response,
             Err(error) => return AppendCheck::OutOfSequence { records, error },
         }
-        match self.convert_to_topic_format(&mut records, &info, &limits) {
+        // A helper thread has converted a checked batch, which a later change of the topic's config does not affect.
+        let target = self.target_codec(&records).filter(|_| header != HeaderTrust::Checked);
+        match self.convert_to_topic_format(&mut records, &info, target, &limits) {
             Ok(log_append_time_ms) => {
                 batch::assign(&mut records, next_offset, term.leader_epoch());
                 match batch::peek(&records) {
@@ -122,21 +141,24 @@ impl Partition {
         }
     }
 
-    /// Converts the batch to the topic's compression codec and timestamp type. Returns the broker's
-    /// timestamp, or −1.
+    /// Returns the topic's codec, if the batch has another one. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn target_codec(&self, records: &[u8]) -> Option<TargetCodec> {
+        let (codec, levels) = self.config.codec()?;
+        (batch::peek(records).ok()?.compression().ok() != Some(codec)).then_some(TargetCodec(codec, levels))
+    }
+
+    /// Converts the batch to the `target` codec and the topic's timestamp type. Returns the broker's timestamp, or −1.
     fn convert_to_topic_format(
         &self,
         records: &mut BytesMut,
         info: &BatchInfo,
+        target: Option<TargetCodec>,
         limits: &ProduceLimits,
     ) -> Result<i64, BatchError> {
-        let target_codec = self.config.codec().filter(|(codec, _)| info.compression().ok() != Some(*codec));
-        if let Some((codec, levels)) = target_codec {
-            *records = records::recompress(records, codec, &levels, &DecompressCaps::default())?;
-            let limit = limits.max_message_bytes;
-            if records.len() > limit {
-                return Err(BatchError::TooLarge { size: records.len(), limit });
-            }
+        if let Some(target) = target {
+            *records = target.convert(records, limits)?;
         } else {
             // Some clients send a wrong max timestamp; Kafka stores the right one.
             batch::set_max_timestamp(records, info);
@@ -148,8 +170,8 @@ impl Partition {
         Ok(limits.wall_ms)
     }
 
-    /// Returns `Some` if the batch must be decompressed and validated before it is proposed. The value holds
-    /// the limits to validate against.
+    /// Returns `Some` if the batch must be decompressed and validated, or converted to the topic's codec, before it is
+    /// proposed. The value holds the limits to validate against.
     pub fn must_decompress(
         &self,
         records: &[u8],
@@ -158,7 +180,8 @@ impl Partition {
     ) -> Option<ProduceLimits> {
         let limits = self.limits(wall_ms);
         let is_header_trusted = header != HeaderTrust::Claimed;
-        batch::must_decompress(records, &limits, is_header_trusted).then_some(limits)
+        let is_slow = batch::must_decompress(records, &limits, is_header_trusted);
+        (is_slow || self.target_codec(records).is_some()).then_some(limits)
     }
 
     fn limits(&self, wall_ms: i64) -> ProduceLimits {

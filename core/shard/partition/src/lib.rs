@@ -140,7 +140,7 @@ pub struct Partition {
     /// The partition's replicas in assignment order, followed by any other Raft members that have sent
     /// messages to this replica.
     pub members: Vec<Replica>,
-    /// Replicas that a newer replica on the same node has replaced. Nothing is sent to them.
+    /// Replicas that are lost or replaced, or that a recovery has left out. No message is exchanged with them.
     pub gone: Vec<PeerId>,
     /// The topic's configuration, resolved.
     pub config: Arc<TopicConfig>,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{BatchInfo, peek};
 use chronik_wal::entry::EntryKind;
+use chronik_wal::partition::FileJob;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::records::find_timestamp;
 use chronik_wal::tail::{Tail, TailRead};
@@ -15,6 +16,10 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, Term};
 
 use super::Partition;
 use super::request::{FetchItem, FetchOutcome, Isolation};
+
+/// Maximum number of batches in memory that a search by timestamp opens. The first has the record, unless that is
+/// deleted or the batch's header is wrong.
+const SEARCHED_BATCHES_MAX: usize = 64;
 
 /// A `read_committed` fetch stops reading a partition after this many abort markers. This bounds the list of
 /// aborted transactions in the response.
@@ -165,12 +170,20 @@ impl Partition {
         tail: Option<&'a Tail>,
         end: KafkaOffset,
     ) -> impl Iterator<Item = (BatchInfo, &'a [u8])> {
+        self.unwritten_batches(tail, end).map(|(info, data)| (info, &data[..]))
+    }
+
+    fn unwritten_batches<'a>(
+        &'a self,
+        tail: Option<&'a Tail>,
+        end: KafkaOffset,
+    ) -> impl Iterator<Item = (BatchInfo, &'a Bytes)> {
         let written = self.files.written().index;
         tail.into_iter()
             .flat_map(|tail| tail.entries(tail.first_index(), tail.last_index().next(), u64::MAX))
             .filter(move |entry| entry.index > written && entry.index <= self.applied)
             .filter(|entry| entry.kind == EntryKind::Batch)
-            .filter_map(|entry| peek(&entry.data).ok().map(|info| (info, &entry.data[..])))
+            .filter_map(|entry| peek(&entry.data).ok().map(|info| (info, &entry.data)))
             .filter(move |(info, _)| info.next_offset() > self.log_start && info.base_offset < end)
     }
 
@@ -186,6 +199,23 @@ impl Partition {
         self.batches_in_memory(tail, end)
             .filter(|(info, _)| info.max_timestamp >= timestamp)
             .find_map(|(_, data)| find_timestamp(data, timestamp, self.log_start).ok().flatten())
+    }
+
+    /// Returns a job that finds the first record at or after a timestamp, or `None` if no batch can have one. There is
+    /// one timestamp for the files, and one for the batches that are only in memory. Those are searched by the job too,
+    /// because it may have to decompress them. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn search_by_time(
+        &self,
+        tail: Option<&Tail>,
+        (in_files, in_memory): (i64, i64),
+        end: KafkaOffset,
+    ) -> Option<FileJob> {
+        let matching = self.unwritten_batches(tail, end).filter(|(info, _)| info.max_timestamp >= in_memory);
+        let batches = matching.take(SEARCHED_BATCHES_MAX).map(|(_, data)| data.clone()).collect();
+        let in_files = self.files.offset_for_timestamp(in_files, self.log_start, end);
+        FileJob::or_search_batches(in_files, in_memory, self.log_start, batches)
     }
 
     /// Returns the point where the client's log diverges from this one, if the client has records of an epoch

@@ -55,6 +55,8 @@ pub(super) struct ClientRequests {
     stalled: VecDeque<StalledProduce>,
     /// The time since which the first stalled request has been waiting.
     stalled_since_ms: Option<u64>,
+    /// Bytes of the batches that have left `stalled` since the last shard step.
+    step_bytes: usize,
     validation: ValidationQueue,
     schema_id_queues: schema_ids::SchemaIdQueues,
     held_batches: HeldBatches,

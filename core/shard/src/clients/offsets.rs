@@ -1,12 +1,11 @@
 //! Offset requests: ListOffsets, OffsetForLeaderEpoch, DeleteRecords and partition sizes.
 //!
-//! Requests are served from memory where possible. A lookup by timestamp below the tail runs on a helper
-//! thread. DeleteRecords proposes a log start entry and is answered when that entry is applied
+//! Requests are served from memory where possible. A lookup by timestamp runs on a helper thread, because it
+//! reads records. DeleteRecords proposes a log start entry and is answered when that entry is applied
 //! (core/docs/safety.md, rule 13).
 
 use chronik_net_codec::ErrorCode;
 use chronik_wal::partition::{FileDone, FilesError};
-use chronik_wal::records::find_timestamp;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 
 use super::produce::LOCAL_TIMEOUT_MS;
@@ -75,9 +74,8 @@ pub struct PendingDelete {
 
 enum Lookup {
     Known(OffsetOutcome),
-    /// Search the files for the first record at or after this timestamp, with a fallback result if there is
-    /// none.
-    InFiles(i64, OffsetOutcome),
+    /// Search for the first record at or after a timestamp: one for the files, and one for the batches in memory.
+    Search((i64, i64)),
 }
 
 impl OffsetOutcome {
@@ -134,17 +132,17 @@ impl ClientRequests {
                 RemoteSearch::NoMatch => {}
             }
         }
-        let (timestamp, fallback) = match self.look_up(context, query) {
+        let timestamps = match self.look_up(context, query) {
             Lookup::Known(response) => return (response, false),
-            Lookup::InFiles(timestamp, fallback) => (timestamp, fallback),
+            Lookup::Search(timestamps) => timestamps,
         };
-        let found = context.partitions.get(&query.group);
-        let job = found.and_then(|p| {
-            p.files.offset_for_timestamp(timestamp, p.log_start, visible_end_offset(p, query.isolation))
+        let job = context.partitions.get(&query.group).and_then(|partition| {
+            let end = visible_end_offset(partition, query.isolation);
+            partition.search_by_time(context.driver.tail(query.group), timestamps, end)
         });
-        let Some(job) = job else { return (fallback, false) };
+        let Some(job) = job else { return (OffsetOutcome::not_found(), false) };
         context.start_job(JobOwner::Offsets { request, item }, Job::File(job));
-        (fallback, true)
+        (OffsetOutcome::not_found(), true)
     }
 
     fn look_up(&self, context: &ShardContext, query: &OffsetQuery) -> Lookup {
@@ -164,6 +162,9 @@ impl ClientRequests {
         };
         match query.timestamp {
             special::LATEST => lookup_at(end),
+            _ if context.is_log_start_uncertain(query.group) => {
+                Lookup::Known(OffsetOutcome::rejected(ErrorCode::NotLeaderOrFollower))
+            }
             special::EARLIEST => lookup_at(partition.log_start),
             special::EARLIEST_LOCAL => lookup_at(partition.local_start()),
             special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
@@ -174,7 +175,7 @@ impl ClientRequests {
                 }
             }
             special::MAX_TIMESTAMP => self.look_up_max_timestamp(context, query.group, partition, end),
-            timestamp if timestamp >= 0 => self.look_up_time(context, query.group, partition, timestamp, end),
+            timestamp if timestamp >= 0 => Lookup::Search((timestamp, timestamp)),
             _ => Lookup::Known(OffsetOutcome::rejected(ErrorCode::UnsupportedVersion)),
         }
     }
@@ -186,40 +187,9 @@ impl ClientRequests {
         partition: &Partition,
         end: KafkaOffset,
     ) -> Lookup {
-        let in_files = partition.files.max_timestamp();
-        let newest = partition
-            .batches_in_memory(context.driver.tail(group), end)
-            .max_by_key(|(info, _)| (info.max_timestamp, -info.base_offset.0));
-        let in_memory = newest.map_or(-1, |(info, _)| info.max_timestamp);
-        let fallback = match newest {
-            Some((info, data)) => record_outcome(
-                find_timestamp_in_batch(data, info.max_timestamp, partition.log_start),
-                partition,
-            ),
-            None => OffsetOutcome::not_found(),
-        };
-        if in_files >= 0 && in_files >= in_memory {
-            Lookup::InFiles(in_files, fallback)
-        } else {
-            Lookup::Known(fallback)
-        }
-    }
-
-    fn look_up_time(
-        &self,
-        context: &ShardContext,
-        group: RaftGroupId,
-        partition: &Partition,
-        timestamp: i64,
-        end: KafkaOffset,
-    ) -> Lookup {
-        let record = partition.find_time_in_memory(context.driver.tail(group), timestamp, end);
-        let fallback = record_outcome(record, partition);
-        if partition.files.max_timestamp() >= timestamp {
-            Lookup::InFiles(timestamp, fallback)
-        } else {
-            Lookup::Known(fallback)
-        }
+        let batches = partition.batches_in_memory(context.driver.tail(group), end);
+        let in_memory = batches.map(|(info, _)| info.max_timestamp).max().unwrap_or(-1);
+        Lookup::Search((partition.files.max_timestamp().max(in_memory).max(0), in_memory))
     }
 
     /// Handles the result of a file search by timestamp.
@@ -240,7 +210,6 @@ impl ClientRequests {
                 Some(partition) => Some(record_outcome(Some(record), partition)),
                 None => Some(OffsetOutcome::rejected(context.missing_partition_error(query.group))),
             },
-            // Keep the fallback that was found in memory when the search began.
             Ok(None) => None,
             // The segment was deleted meanwhile. Restart the search from the new log start.
             Err(FilesError::Gone { .. }) => return self.search_again(context, request, item, KafkaOffset(0)),
@@ -380,7 +349,10 @@ impl ClientRequests {
         request: u64,
         has_timed_out: bool,
     ) {
-        let Some(pending) = self.deletes.get(&request) else { return };
+        // Outcomes arrive in order, so this usually looks at one of them, however many partitions the request has.
+        let is_ready =
+            |pending: &&PendingDelete| has_timed_out || pending.outcomes.iter().rev().all(Option::is_some);
+        let Some(pending) = self.deletes.get(&request).filter(is_ready) else { return };
         // A deletion is acknowledged only once a restore would not undo it.
         let outcome = |(outcome, group): (&Option<Result<_, _>>, &RaftGroupId)| match *outcome {
             Some(Ok(log_start)) if context.awaits_stored_log_start(*group, log_start) => context
@@ -421,10 +393,6 @@ pub(super) fn visible_end_offset(partition: &Partition, isolation: Isolation) ->
         Isolation::ReadUncommitted => partition.high_watermark,
         Isolation::ReadCommitted => partition.last_stable_offset(),
     }
-}
-
-fn find_timestamp_in_batch(batch: &[u8], timestamp: i64, from: KafkaOffset) -> Option<(KafkaOffset, i64)> {
-    find_timestamp(batch, timestamp, from).ok().flatten()
 }
 
 pub(super) fn record_outcome(record: Option<(KafkaOffset, i64)>, partition: &Partition) -> OffsetOutcome {

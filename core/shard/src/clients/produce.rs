@@ -36,6 +36,9 @@ use crate::shares::DEAD_LETTER_WRITE_TIMEOUT_MS;
 /// Approximate overhead of an entry in the WAL and in memory.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
+/// Bytes of batches after which the rest waits for the next shard step. Validating this much takes a few milliseconds.
+const STEP_BYTES_MAX: usize = 8 << 20;
+
 /// Timeout for requests that wait only for the leader's own disk.
 pub(crate) const LOCAL_TIMEOUT_MS: u64 = 30_000;
 
@@ -127,7 +130,9 @@ impl ClientRequests {
     /// Proposes stalled batches, oldest first, while there is capacity. Works batch by batch, because a whole
     /// request may exceed the total capacity.
     pub(crate) fn retry_stalled(&mut self, context: &mut ShardContext) {
-        while let Some(first) = self.stalled.front_mut() {
+        while self.step_bytes < STEP_BYTES_MAX
+            && let Some(first) = self.stalled.front_mut()
+        {
             let (slice, acks) = (first.slice, first.acks);
             let Some((index, item)) = first.items.pop_front() else {
                 self.stalled.pop_front();
@@ -157,6 +162,7 @@ impl ClientRequests {
             if let Some(since_ms) = self.stalled_since_ms.take() {
                 context.metrics.pauses.record(Cause::Room, context.now.mono_ms.saturating_sub(since_ms));
             }
+            self.step_bytes += item.records.len();
             let outcome = match has_capacity {
                 true => self.validate_and_propose(context, WaitingBatch { slice, index, acks, item }),
                 // Waiting does not help until disk space is freed. Return an error, which the client retries.
@@ -170,6 +176,11 @@ impl ClientRequests {
                 self.complete_item(context, slice, index, outcome);
             }
         }
+    }
+
+    /// Ends a shard step. Returns whether batches wait only for the next one.
+    pub(crate) fn end_step(&mut self) -> bool {
+        std::mem::take(&mut self.step_bytes) >= STEP_BYTES_MAX && !self.stalled.is_empty()
     }
 
     /// Returns whether a batch is part of a client's request, unlike a dead letter.

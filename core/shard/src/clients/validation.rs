@@ -1,26 +1,30 @@
-//! Decompresses and validates compressed batches that cannot be validated from their header alone.
-//! This happens before they are proposed. A helper thread does the work, one job at a time.
+//! Decompresses and validates compressed batches that cannot be validated from their header alone, and converts batches
+//! to their topic's `compression.type`. This happens before they are proposed. A helper thread does the work, one job at
+//! a time.
 //!
-//! `chronik_wal::batch::must_decompress` selects the batches. The job validates the whole batch and corrects its
+//! `Partition::must_decompress` selects the batches. The job validates the whole batch and corrects its
 //! header, so the shard does not need to read the records. To preserve order, later batches for the same Raft
 //! group queue behind a batch that is being validated.
 //!
 //! Bounds, as in `waiting_batches.rs`: the bytes count against the shard's memory budget, and each batch
-//! belongs to a request with a deadline. A job needs little memory beyond its input, whatever the
-//! decompressed size. Because only one job runs at a time, the shard's other helper thread stays free.
+//! belongs to a request with a deadline. A validation needs little memory beyond its input, whatever the
+//! decompressed size, and a conversion holds one decompressed batch. Because only one job runs at a time, the shard's other helper thread stays free.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use chronik_wal::batch::{BatchError, ProduceLimits, is_slow_to_read, set_max_timestamp, validate_produced};
+use chronik_wal::batch::{
+    BatchError, ProduceLimits, is_slow_to_read, peek, set_max_timestamp, validate_produced,
+};
+use chronik_wal::compress::Compression;
 use chronik_wal::types::RaftGroupId;
 
 use super::waiting_batches::WaitingBatch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{HeaderTrust, ProduceItem, ProduceOutcome};
-use crate::partition::append::rejection;
+use crate::partition::append::{TargetCodec, rejection};
 use crate::partition::schema_ids::AcceptedIds;
 use crate::{Job, JobOwner};
 
@@ -30,12 +34,30 @@ const JOB_BYTES: usize = 1 << 20;
 /// Maximum number of batches per job.
 const JOB_BATCHES_MAX: usize = 256;
 
+/// A compressed batch that is converted counts as this many times its size, because it may grow.
+const CONVERSION_GROWTH: usize = 16;
+
 /// What a batch still needs. One that needs nothing is queued only to preserve the order.
 #[derive(Debug, Default)]
 struct Checks {
     limits: Option<ProduceLimits>,
+    target_codec: Option<TargetCodec>,
     needs_schema_ids: bool,
     known_ids: Option<Arc<AcceptedIds>>,
+}
+
+impl Checks {
+    /// Returns the bytes that count against the memory budget while a batch is queued.
+    fn charged_bytes(&self, records: &[u8]) -> usize {
+        let is_compressed =
+            || peek(records).is_ok_and(|info| info.compression().ok() != Some(Compression::None));
+        match self.limits.as_ref().filter(|_| self.target_codec.is_some() && is_compressed()) {
+            Some(limits) => {
+                (records.len() * CONVERSION_GROWTH).min(limits.max_message_bytes).max(records.len())
+            }
+            None => records.len(),
+        }
+    }
 }
 
 /// The batches that are awaiting or undergoing validation, and those queued behind them.
@@ -43,8 +65,8 @@ struct Checks {
 pub(crate) struct ValidationQueue {
     /// Queued batches in arrival order.
     waiting: VecDeque<(WaitingBatch, Checks)>,
-    /// The batches of the running job, without their bytes.
-    in_flight: Vec<WaitingBatch>,
+    /// The batches of the running job, without their records, and the bytes that each is charged with.
+    in_flight: Vec<(WaitingBatch, usize)>,
     /// Number of batches per Raft group in `waiting` and `in_flight` together.
     batch_counts: BTreeMap<RaftGroupId, usize>,
 }
@@ -67,9 +89,10 @@ impl ValidationQueue {
             && let Some((mut waiting_batch, checks)) = self.waiting.pop_front()
         {
             let records = std::mem::take(&mut waiting_batch.item.records);
-            bytes += records.len();
+            let charged_bytes = checks.charged_bytes(&records);
+            bytes += charged_bytes;
             batches.push((records, checks));
-            self.in_flight.push(waiting_batch);
+            self.in_flight.push((waiting_batch, charged_bytes));
         }
         (!batches.is_empty()).then_some(ValidateJob(batches))
     }
@@ -99,13 +122,16 @@ pub struct ValidatedBatch {
 }
 
 impl ValidateJob {
-    /// Validates the batches and corrects their headers. Can take a long time.
+    /// Validates and converts the batches, and corrects their headers. Can take a long time.
     #[must_use]
     pub fn run(self) -> Vec<ValidatedBatch> {
         let validate = |(mut records, checks): (BytesMut, Checks)| {
             let validated = checks.limits.map(|limits| {
                 let info = validate_produced(&records, &limits)?;
-                set_max_timestamp(&mut records, &info);
+                match &checks.target_codec {
+                    Some(target) => records = target.convert(&records, &limits)?,
+                    None => _ = set_max_timestamp(&mut records, &info),
+                }
                 Ok(())
             });
             let needs_schema_ids =
@@ -128,10 +154,11 @@ impl ClientRequests {
             && matches!(item.header, HeaderTrust::Claimed | HeaderTrust::Known)
         {
             checks.limits = partition.must_decompress(&item.records, item.header, context.now.wall_ms);
+            checks.target_codec = partition.target_codec(&item.records);
             if partition.config.schema_validation.is_on() && self.is_from_client(waiting_batch.slice) {
+                let is_slow = checks.target_codec.is_some() || is_slow_to_read(&item.records);
                 checks.needs_schema_ids = true;
-                checks.known_ids =
-                    partition.current_schema_ids().filter(|_| is_slow_to_read(&item.records)).cloned();
+                checks.known_ids = partition.current_schema_ids().filter(|_| is_slow).cloned();
             }
         }
         let needs_helper = checks.limits.is_some() || checks.known_ids.is_some();
@@ -143,7 +170,7 @@ impl ClientRequests {
                 return self.check_schema_ids(context, waiting_batch, checks.needs_schema_ids);
             }
         }
-        context.memory.validating_bytes += waiting_batch.item.records.len() as u64;
+        context.memory.validating_bytes += checks.charged_bytes(&waiting_batch.item.records) as u64;
         self.validation.push(waiting_batch, checks);
         self.start_next_validation(context);
         None
@@ -164,11 +191,11 @@ impl ClientRequests {
     pub(crate) fn on_validated(&mut self, context: &mut ShardContext, batches: Vec<ValidatedBatch>) {
         let in_flight = std::mem::take(&mut self.validation.in_flight);
         assert_eq!(in_flight.len(), batches.len(), "a validation job returns every batch");
-        for (mut waiting_batch, ValidatedBatch { records, validated, needs_schema_ids }) in
+        for ((mut waiting_batch, charged_bytes), ValidatedBatch { records, validated, needs_schema_ids }) in
             in_flight.into_iter().zip(batches)
         {
             self.validation.finish_batch(waiting_batch.item.group);
-            context.memory.validating_bytes -= records.len() as u64;
+            context.memory.validating_bytes -= charged_bytes as u64;
             waiting_batch.item.records = records;
             if !self.produces.contains_key(&waiting_batch.slice) {
                 context.expect_sequence_gaps(waiting_batch.item.group);

@@ -75,7 +75,10 @@ impl ControllerHost {
             Decision::Obstructed(reason) => return self.report_join_status(context, &reason, true),
             Decision::Register { through } => {
                 self.forwards.set_leader_hint(Some(through));
-                self.report_join_status(context, "this node is joining its cluster", false);
+                match self.registration.refusal.clone() {
+                    Some(reason) => self.report_join_status(context, &reason, true),
+                    None => self.report_join_status(context, "this node is joining its cluster", false),
+                }
                 return self.register(context);
             }
             Decision::Form { peer, founders: initial_voters } => {
@@ -149,6 +152,9 @@ impl ControllerHost {
                         self.builder.is_joining_node_over_limit(from).into(),
                     );
                     self.builder.set_joining_node(from, raft);
+                }
+                if self.state.brokers().contains_key(&from) && self.leaders.record_empty_node(from) {
+                    self.schedule_periodic_tasks(context, 0);
                 }
                 let hello = self.bootstrap_status(context);
                 self.respond_to_node(context, from, request_id, &ForwardReply::Hello(hello));

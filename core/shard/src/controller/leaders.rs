@@ -13,7 +13,7 @@
 //! Shard 0 only. Invariants: an event from an older term changes nothing; the absence of a leader is never
 //! announced.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::snapshot::SnapshotBuilder;
 use chronik_core_metadata::state::Change;
@@ -23,6 +23,7 @@ use uuid::Uuid;
 
 use super::ControllerHost;
 use crate::context::ShardContext;
+use crate::fitness::Impairment;
 use crate::message::{LeaderEvent, PeerMessage, PeerOut};
 
 /// Interval at which all partitions that this node leads are announced again.
@@ -50,9 +51,21 @@ pub struct KnownLeaders {
     last_announcement_ms: BTreeMap<NodeId, u64>,
     /// The time since which each unreachable broker has been down.
     down_since: BTreeMap<NodeId, u64>,
+    /// The registered brokers whose processes have no metadata, and are asking to join.
+    empty_nodes: BTreeSet<NodeId>,
 }
 
 impl KnownLeaders {
+    /// Records that a broker's process has no metadata. Returns whether that is news.
+    pub(crate) fn record_empty_node(&mut self, node: NodeId) -> bool {
+        self.empty_nodes.insert(node)
+    }
+
+    /// Returns whether a broker's process has no metadata. It serves no client and has no replica, so it counts as down.
+    pub(crate) fn is_empty_node(&self, node: NodeId) -> bool {
+        self.empty_nodes.contains(&node)
+    }
+
     /// Returns when a node last announced its leaders. Only cluster members send these announcements.
     pub(crate) fn received_at_ms(&self, node: NodeId) -> Option<u64> {
         self.last_announcement_ms.get(&node).copied()
@@ -153,6 +166,9 @@ impl ControllerHost {
     ) {
         let now_ms = context.now.mono_ms;
         self.leaders.last_announcement_ms.insert(from, now_ms);
+        if self.leaders.empty_nodes.remove(&from) {
+            self.schedule_periodic_tasks(context, 0);
+        }
         for event in events.into_iter().filter(|event| event.leader == from) {
             self.leaders.apply_event(event, &mut self.builder);
         }
@@ -198,6 +214,7 @@ impl ControllerHost {
         }
         if !is_reachable {
             self.on_check_connection_lost(node);
+            self.leaders.empty_nodes.remove(&node);
         }
         if is_reachable {
             self.leaders.down_since.remove(&node);
@@ -229,10 +246,14 @@ impl ControllerHost {
             self.state.brokers().keys().copied().filter(|node| *node != context.node).collect();
         self.leaders.down_since.retain(|node, _| brokers.contains(node));
         self.builder.set_broker_reachable(context.node, !context.health.of(context.node).is_self_fenced);
+        self.builder.set_partial_network(
+            context.health.of(context.node).impairment == Some(Impairment::PartialNetwork),
+        );
         for node in brokers {
             if context.nodes_up.contains(&node) && !context.health.silent_nodes.contains(&node) {
                 self.leaders.down_since.remove(&node);
-                self.builder.set_broker_reachable(node, !context.health.of(node).is_self_fenced);
+                let is_fenced = context.health.of(node).is_self_fenced || self.leaders.is_empty_node(node);
+                self.builder.set_broker_reachable(node, !is_fenced);
                 continue;
             }
             let since_ms = *self.leaders.down_since.entry(node).or_insert(now_ms);

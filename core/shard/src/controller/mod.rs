@@ -17,6 +17,7 @@
 //! - `periodic.rs`: background tasks
 //! - `formation.rs`: forming or joining Raft group 0
 //! - `registration.rs`: registering this node as a broker
+//! - `surveys.rs`, `takeover.rs`: requests that need the replicas' own reports
 //! - `leaders.rs`: partition leaders and node reachability
 //! - `store.rs`: tiered storage and restores
 //! - `freshness.rs`: metadata freshness
@@ -40,10 +41,13 @@ mod requests;
 mod response_cache;
 mod state;
 mod store;
+mod surveys;
+mod takeover;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::bootstrap::Bootstrap;
 use chronik_core_metadata::controller::Controller;
 use chronik_core_metadata::freshness::{Freshness, FreshnessCheck};
@@ -103,6 +107,9 @@ pub struct ControllerHost {
     plans: BTreeMap<u64, PendingPlan>,
     /// Plans whose commands are not proposed yet, in order.
     unproposed_plans: VecDeque<u64>,
+    surveys: BTreeMap<u64, surveys::Survey>,
+    /// The nodes whose empty directories were last refused, each with the partitions that need its registered one.
+    waiting_directories: BTreeMap<NodeId, Vec<PartitionKey>>,
     response_cache: ResponseCache,
     producer_ids: ProducerIds,
     producer_id_waiters: VecDeque<(Call, u64)>,
@@ -156,6 +163,8 @@ impl ControllerHost {
             mutation_quota_buckets: Buckets::default(),
             plans: BTreeMap::new(),
             unproposed_plans: VecDeque::new(),
+            surveys: BTreeMap::new(),
+            waiting_directories: BTreeMap::new(),
             response_cache: ResponseCache::default(),
             producer_ids: ProducerIds::default(),
             producer_id_waiters: VecDeque::new(),

@@ -46,12 +46,24 @@ impl ControllerHost {
         self.change_metadata_members(context, is_image_in_progress);
         self.increase_internal_topic_replication(context);
         self.enable_supported_features(context);
+        self.expire_surveys(context);
+        self.advance_recoveries(context);
         let has_pending_work = needs_freshness_check
+            || !self.surveys.is_empty()
             || !self.forwards.is_empty()
             || !self.producer_id_waiters.is_empty()
             || !self.is_registered(context.node);
         if self.has_other_nodes() || has_pending_work {
             self.schedule_periodic_tasks(context, RUN_EVERY_MS);
+        }
+    }
+
+    fn advance_recoveries(&mut self, context: &mut ShardContext) {
+        let has_recoveries = self.builder.current().has_recoveries();
+        let Some(controller) = self.controller.as_mut().filter(|_| has_recoveries) else { return };
+        let plan = controller.plan_recovery_steps().map(|()| ControllerReply::Done);
+        if !plan.commands.is_empty() {
+            self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);
         }
     }
 

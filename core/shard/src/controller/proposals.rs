@@ -235,7 +235,12 @@ impl ControllerHost {
     fn abandon_plan(&mut self, context: &mut ShardContext, number: u64) {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
-        match plan.requester {
+        self.retry_with_next_leader(context, plan.requester);
+    }
+
+    /// Makes a requester send its request again, to whichever node is the active controller then.
+    pub(super) fn retry_with_next_leader(&mut self, context: &mut ShardContext, requester: PlanRequester) {
+        match requester {
             PlanRequester::Controller => {}
             PlanRequester::Local(sequence) => self.requeue_forward(context, sequence),
             PlanRequester::Node { node, request_id } => {

@@ -27,6 +27,8 @@ pub struct Registration {
     backoff_ms: u64,
     /// The time since which there has been no active controller to register with.
     leaderless_since_ms: Option<u64>,
+    /// Why the last attempt was refused.
+    pub(super) refusal: Option<String>,
 }
 
 impl ControllerHost {
@@ -108,8 +110,10 @@ impl ControllerHost {
             _ => (registration.backoff_ms * 2).clamp(initial_backoff_ms, max_backoff_ms),
         };
         registration.next_at_ms = now_ms + registration.backoff_ms;
+        registration.refusal = None;
         if let ControllerReply::Refused(_, reason) = reply {
             let reason = format!("this node is not registered: {reason}");
+            registration.refusal = Some(reason.clone());
             self.report_join_status(context, &reason, true);
         }
     }

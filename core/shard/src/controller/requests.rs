@@ -29,7 +29,9 @@ impl ControllerHost {
         request: &ControllerRequest,
         timeout_ms: u32,
     ) {
-        if self.plans.values().any(|plan| plan.has_remote_requester() && plan.requester == requester) {
+        if self.plans.values().any(|plan| plan.has_remote_requester() && plan.requester == requester)
+            || self.has_survey_for(requester)
+        {
             // This is a duplicate of a pending request.
             return;
         }
@@ -38,15 +40,40 @@ impl ControllerHost {
         {
             return self.send_response(context, node, request_id, body);
         }
-        if let ControllerRequest::DescribeQuorum(request) = request {
-            let response = ControllerReply::DescribeQuorum(self.describe_quorum(context, request));
-            return self.submit_plan(
-                context,
-                requester,
-                Plan { commands: Vec::new(), response, awaited: Vec::new() },
-                timeout_ms,
-            );
+        match request {
+            ControllerRequest::DescribeQuorum(request) => {
+                let response = ControllerReply::DescribeQuorum(self.describe_quorum(context, request));
+                self.reply_without_change(context, requester, response, timeout_ms)
+            }
+            ControllerRequest::UpdateFeatures(request, _)
+                if request.unknown_tagged_fields.contains_key(&tags::RECOVERY) =>
+            {
+                self.begin_recovery(
+                    context,
+                    (requester, id),
+                    &request.unknown_tagged_fields[&tags::RECOVERY],
+                    timeout_ms,
+                )
+            }
+            ControllerRequest::Register(node, broker)
+                if self.is_takeover(*node, broker)
+                    && self.registration_error(*node, broker, context.now.mono_ms).is_none() =>
+            {
+                self.begin_takeover(context, (requester, id), (*node, broker), timeout_ms)
+            }
+            _ => self.plan_and_submit(context, requester, id, request, timeout_ms),
         }
+    }
+
+    /// Plans a request that needs nothing more from other nodes.
+    pub(super) fn plan_and_submit(
+        &mut self,
+        context: &mut ShardContext,
+        requester: PlanRequester,
+        id: RequestId,
+        request: &ControllerRequest,
+        timeout_ms: u32,
+    ) {
         let now_ms = context.now.mono_ms;
         let all_support = |version| {
             self.state.brokers().keys().all(|node| {
@@ -202,7 +229,7 @@ impl ControllerHost {
 }
 
 /// Returns the reply to a change that came in a tagged field of UpdateFeatures.
-fn tagged_reply(result: Result<(), String>) -> ControllerReply {
+pub(super) fn tagged_reply(result: Result<(), String>) -> ControllerReply {
     let code = if result.is_ok() { 0 } else { ResponseError::InvalidRequest.code() };
     let response = UpdateFeaturesResponse::default().with_error_code(code);
     ControllerReply::UpdateFeatures(response.with_error_message(result.err().map(Into::into)))

@@ -125,6 +125,8 @@ impl ControllerHost {
     pub(crate) fn resign(&mut self, context: &mut ShardContext) {
         self.controller = None;
         self.response_cache = ResponseCache::default();
+        self.waiting_directories.clear();
+        self.expire_surveys(context);
         self.drop_unproposed(context);
         self.schedule_periodic_tasks(context, 0);
     }

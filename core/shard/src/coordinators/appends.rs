@@ -21,8 +21,8 @@ use crate::context::ShardContext;
 use crate::metrics::limits::Limit;
 use crate::partition::{Waiter, WaiterKind};
 
-/// Maximum record bytes in one batch of the live state.
-const LIVE_BATCH_BYTES_MAX: usize = 512 << 10;
+/// Maximum record bytes in one batch of the live state. A batch is replayed in one step.
+const LIVE_BATCH_BYTES_MAX: usize = 128 << 10;
 /// Maximum record bytes in one batch of an append. The limit is high because an append is atomic only if it
 /// fits in one batch. It is enough for the target assignments of about 100,000 members.
 const APPEND_BATCH_BYTES_MAX: usize = 16 << 20;

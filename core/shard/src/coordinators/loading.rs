@@ -14,8 +14,8 @@ use super::{Coordinator, Coordinators, MetadataWait, Phase};
 use crate::context::ShardContext;
 use crate::{Job, JobOwner};
 
-/// Bytes of the log replayed in one step.
-const LOAD_BYTES: usize = 1 << 20;
+/// Bytes of the log replayed in one step. After a failover, dozens of a shard's coordinators may load at once.
+const LOAD_BYTES: usize = 128 << 10;
 
 /// Time after which a coordinator that is still loading counts as a fault.
 const LOADING_MS_MAX: u64 = 15_000;

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use chronik_core_config::topic::TopicConfig;
+use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::names::CLUSTER_METADATA;
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_raft::driver::{Driver, DriverConfig, GroupInit};
@@ -200,6 +201,10 @@ impl Shard {
             uncommitted_bytes_max: 1 << 40,
             ..DriverConfig::default()
         });
+        let keys = snapshot.topics.values().flat_map(|topic| {
+            (0..).zip(&topic.partitions).map(|(index, view)| (view.group, PartitionKey(topic.id, index)))
+        });
+        let partition_keys = keys.filter(|(group, _)| snapshot.shard_of(*group) == params.shard).collect();
         let groups = snapshot.topics.values().flat_map(|topic| &topic.partitions).map(|view| view.group);
         let newest_group = groups.max().unwrap_or(RaftGroupId::METADATA);
         let context = ShardContext {
@@ -215,7 +220,9 @@ impl Shard {
             partitions: BTreeMap::new(),
             corrupt: BTreeMap::new(),
             lost_files: BTreeMap::new(),
+            partition_keys,
             retained_replica_checks: Default::default(),
+            log_starts: Default::default(),
             snapshot,
             nodes_up: std::collections::BTreeSet::new(),
             older_protocol_versions: Default::default(),
@@ -302,6 +309,7 @@ impl Shard {
             .driver
             .add_group(init)
             .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
+        self.context.log_starts.check(&partition);
         self.context.partitions.insert(group, partition);
         self.configure_replica(group);
         self.context.report_unreachable(group, &[]);

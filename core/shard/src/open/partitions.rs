@@ -3,6 +3,7 @@
 //! Invariant: no error deletes a file (core/docs/safety.md, rule 37). A corrupt replica stays offline with its files
 //! and its WAL entries, and any other error ends the startup.
 
+use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::snapshot::TopicView;
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::{GroupState, LogEntry, LogSink, LogStart};
@@ -58,7 +59,9 @@ impl Shard {
         let (recovered_group, wal_corruption) =
             (recovered.groups.remove(&group), recovered.damage.reason(group));
         let is_current = |recovered_group: &RecoveredGroup| {
-            recovered_group.state.as_ref().is_none_or(|state| state.peer == local_peer)
+            let is_kept =
+                |peer| self.context.is_earlier_member(PartitionKey(topic.id, partition_index as i32), peer);
+            recovered_group.state.as_ref().is_none_or(|state| state.peer == local_peer || is_kept(state.peer))
         };
         let failure = match (wal_corruption, &recovered_group) {
             (Some(reason), _) => OpenFailure::new(reason.to_owned(), true),

@@ -34,7 +34,10 @@ impl ShardContext {
     fn cache_key(&self, group: RaftGroupId, kind: Kind, next: KafkaOffset) -> Result<Key, RemoteReadError> {
         let list =
             self.limits.tiering.and(self.partitions.get(&group)).and_then(|partition| partition.objects());
-        Ok(Key { group, cleared_id: list.ok_or(RemoteReadError::Failed)?.cleared(), kind, end_offset: next })
+        let mut cleared_id = list.ok_or(RemoteReadError::Failed)?.cleared();
+        // After a recovery, this node's next replica may have other records at the same offsets.
+        cleared_id.number ^= self.driver.state(group).map_or(0, |state| state.peer.0).reverse_bits();
+        Ok(Key { group, cleared_id, kind, end_offset: next })
     }
 
     /// Returns the narrowest known row that contains `offset`, or `None` at the tiered end.

@@ -137,7 +137,8 @@ impl Replication {
                 && !context.health.silent_nodes.contains(&node)
                 && context.health.of(node).impairment <= context.health.of(context.node).impairment
         };
-        let voters = context.driver.progress(group).into_iter().filter(|member| member.is_voter);
+        let members = context.driver.progress(group).into_iter();
+        let voters = members.filter(|member| member.is_voter && !context.lacks_records(group, member.peer));
         let mut transferees: Vec<_> = voters
             .filter_map(|member| {
                 let index = partition.members.iter().position(|assigned| assigned.peer == member.peer)?;
@@ -149,7 +150,7 @@ impl Replication {
         transferees.into_iter().map(|(_, _, node, peer)| (node, peer)).collect()
     }
 
-    /// Transfers the leadership of a replica that has a corrupt segment. Returns the target.
+    /// Transfers the leadership of a replica that has a corrupt segment or lacks records. Returns the target.
     pub(crate) fn transfer_from_corrupt(
         &self,
         context: &mut ShardContext,

@@ -9,8 +9,9 @@
 //! a replica holds no data. If it and its replacement were both voters, the loss of one more node would cost
 //! the Raft group its quorum, even with all replicas in sync.
 //!
-//! A new replica has verified every batch that it received. If none is added, one that stays is verified before any
-//! is removed (`storage/repair/kept_copy.rs`).
+//! A new replica has verified every batch that it received. If the target has none, one that stays is verified before any
+//! is removed (`storage/repair/kept_copy.rs`). A replica that lacks the oldest records (`log_starts.rs`) is replaced on
+//! its node before any other is removed. It first leaves the Raft group, which therefore never loses its quorum.
 //!
 //! A leader that is being removed first transfers leadership, and the next leader continues the reassignment.
 //! The number of replicas that catch up concurrently is limited, as are their file reads (`catch_up.rs`), so
@@ -28,7 +29,7 @@ use chronik_raft::driver::MemberChange;
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
-use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::planted::{Bug, InternalBug, is_planted};
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex};
 
 use super::Replication;
@@ -142,12 +143,14 @@ impl Replication {
     /// metadata lists it as an ordinary replica, although it may already have left the Raft group or be about
     /// to leave. A leader with an outdated assignment may also have added a replica that is no longer wanted.
     fn reassignment_target(&self, context: &ShardContext, group: RaftGroupId) -> Option<Vec<Replica>> {
-        let view = context.partition_view(group)?;
+        let view = context.partition_view(group).filter(|_| !context.is_frozen(group))?;
         let target = view.target();
         let configuration = context.driver.configuration(group)?;
         let is_not_voter = |replica: &Replica| !configuration.get_voters().contains(&replica.peer.0);
         let differs = view.is_reassigning()
-            || target.iter().any(is_not_voter)
+            || target
+                .iter()
+                .any(|replica| is_not_voter(replica) || context.lacks_records(group, replica.peer))
             || !configuration.get_learners().is_empty()
             || context.driver.is_changing_members(group);
         differs.then_some(target)
@@ -271,11 +274,30 @@ impl Replication {
             }
             _ => (false, false),
         };
-        let has_no_additions = context.partition_view(group).is_some_and(|view| view.adding.is_empty());
+        let gives_up_copy = step == Step::Reached || removes_voter && !is_replaced;
+        if gives_up_copy && context.may_lack_records(group) {
+            return;
+        }
+        if let Some(incomplete) = target.iter().find(|replica| context.lacks_records(group, replica.peer)) {
+            let is_member =
+                |peer: &u64| configuration.voters.contains(peer) || configuration.learners.contains(peer);
+            if !is_member(&incomplete.peer.0) {
+                return self.request_replica_replacement(context, group, incomplete.peer);
+            }
+            if gives_up_copy {
+                round.made_progress |= remove_incomplete_replica(context, group, incomplete.peer);
+                return;
+            }
+        }
+        // A cancelled addition is still listed as one, but its copy leaves too.
+        let is_new_copy =
+            |added: &Replica| target.contains(added) || InternalBug::CancelledCopyCounts.is_planted();
+        let has_new_copy =
+            context.partition_view(group).is_some_and(|view| view.adding.iter().any(is_new_copy));
         if is_reassigning
             && removes_voter
             && !is_replaced
-            && has_no_additions
+            && !has_new_copy
             && !is_planted(Bug::KeptCopyUnverified)
             && !context.verify_retained_replica(group, target)
         {
@@ -351,4 +373,24 @@ impl Replication {
         let timeout_ms = u32::try_from(REPORT_EVERY_MS).unwrap_or(u32::MAX);
         self.membership.request = Some((request, timeout_ms));
     }
+}
+
+/// Removes a voter that lacks records from its Raft group, once all other voters are caught up and the leader's own copy is
+/// verified. Returns whether that is making progress.
+fn remove_incomplete_replica(context: &mut ShardContext, group: RaftGroupId, incomplete: PeerId) -> bool {
+    let Some(peer) = context.driver.state(group).map(|state| state.peer) else { return false };
+    let mut others = context.driver.progress(group).into_iter().filter(|member| member.peer != incomplete);
+    if !others.all(|member| context.driver.is_caught_up(group, member.peer)) {
+        return false;
+    }
+    if context.verify_retained_replica(group, &[Replica { node: context.node, peer }])
+        && context.driver.change_member(group, MemberChange::Remove(incomplete)).is_ok()
+    {
+        tracing::warn!(
+            group = group.0,
+            peer = incomplete.0,
+            "refilling a replica that lacks the oldest records"
+        );
+    }
+    true
 }

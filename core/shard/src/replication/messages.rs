@@ -5,11 +5,12 @@
 //! replicas, plus those that have sent messages to this replica.
 //!
 //! Invariants: nothing is sent to a node whose peer connection is down, because it could wait in a queue
-//! indefinitely. Nothing is sent to a replica that a newer one on the same node has replaced. A peer id is
-//! never mapped to two nodes.
+//! indefinitely. Nothing is exchanged with a replica that is lost or replaced, or that a recovery has left out
+//! (core/docs/safety.md, rules 8 and 27). A peer id is never mapped to two nodes.
 
 use std::collections::VecDeque;
 
+use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
 use chronik_raft::driver::{MemoryCapacity, Outgoing, entry_bytes};
 use chronik_raft::eraftpb::{Message, MessageType};
@@ -268,14 +269,21 @@ fn report_outdated_data_dir(context: &mut ShardContext, leader: NodeId, group: R
 }
 
 /// Returns whether `node` may send messages as replica `peer`. A replica that is not in the assignment is
-/// accepted, because the local assignment may be older or newer than the sender's.
+/// accepted, because the local assignment may be older or newer than the sender's, unless it is older than all that are.
 fn try_register_sender(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, node: NodeId) -> bool {
     let Some(partition) = context.partitions.get_mut(&group) else { return true };
     if let Some(member) = partition.members.iter().find(|member| member.peer == peer) {
-        return member.node == node;
+        return member.node == node && !partition.gone.contains(&peer);
+    }
+    let key = PartitionKey(partition.name.topic_id, partition.name.index);
+    let view = context.snapshot.partition(&key.0, key.1);
+    // A node that the metadata does not list may have joined since.
+    let is_lost =
+        context.snapshot.brokers.contains_key(&node) && context.snapshot.is_lost(Replica { node, peer });
+    if view.is_some_and(|view| is_lost || peer < context.snapshot.oldest_peer(key, view)) {
+        return false;
     }
     if partition.members.len() >= MEMBERS_MAX {
-        let view = context.snapshot.partition(&partition.name.topic_id, partition.name.index);
         // The metadata Raft group belongs to no topic, so it has no partition view. Its member list is reset
         // when its replica assignment next changes.
         let Some(view) = view.filter(|view| (1..MEMBERS_MAX).contains(&view.replicas.len())) else {

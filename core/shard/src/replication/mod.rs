@@ -1,7 +1,7 @@
 //! Replication for a shard's Raft groups: messages, leadership, ISRs and membership.
 //!
 //! Reading order: `messages.rs` (messages to and from other nodes), `catch_up.rs` (entries that are only in
-//! files), `in_sync.rs`, `membership.rs` (reassignment), `leader_transfer.rs`, `balance.rs`, `throttle.rs`.
+//! files), `in_sync.rs`, `membership.rs` (reassignment), `log_starts.rs`, `leader_transfer.rs`, `balance.rs`, `throttle.rs`.
 //!
 //! Requests for the controller are returned to [`super::Shard`].
 
@@ -9,6 +9,7 @@ mod balance;
 pub(crate) mod catch_up;
 pub(crate) mod in_sync;
 pub(crate) mod leader_transfer;
+mod log_starts;
 pub(crate) mod membership;
 mod messages;
 mod throttle;
@@ -21,6 +22,7 @@ use self::balance::LeaderBalancer;
 use self::catch_up::CatchUp;
 use self::in_sync::IsrChecks;
 use self::leader_transfer::LeaderTransfers;
+pub(crate) use self::log_starts::LogStarts;
 pub(crate) use self::membership::LeaderContact;
 use self::membership::Membership;
 use self::messages::EarlyMessages;

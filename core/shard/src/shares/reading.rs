@@ -76,14 +76,12 @@ impl SharePartition {
             AutoOffsetReset::Earliest => partition.log_start,
             AutoOffsetReset::Age(age_ms) => {
                 let since_ms = context.now.wall_ms.saturating_sub(age_ms).max(0);
-                let in_memory =
-                    partition.find_time_in_memory(context.driver.tail(self.partition), since_ms, end);
-                let fallback = in_memory.map_or(end, |(offset, _)| offset);
-                if let Some(job) = partition.files.offset_for_timestamp(since_ms, partition.log_start, end) {
-                    self.pending_read = Some(PendingRead::StartOffset(fallback.0));
+                let tail = context.driver.tail(self.partition);
+                if let Some(job) = partition.search_by_time(tail, (since_ms, since_ms), end) {
+                    self.pending_read = Some(PendingRead::StartOffset(end.0));
                     return context.start_job(JobOwner::Share(self.number), Job::File(job));
                 }
-                fallback
+                end
             }
         };
         self.window = Some(Window::new(settings, start.0, &[]));

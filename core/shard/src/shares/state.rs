@@ -212,8 +212,15 @@ impl SharePartition {
         (self.durable_version, self.pending, self.stored_state) =
             (pending.version, None, Some(response.state.summary()));
         if response.operation == Operation::Read && response.state.start_offset >= 0 {
+            // A recovery may have shortened the log, and the records that take those offsets must be delivered.
+            let partition =
+                context.partitions.get(&self.partition).filter(|_| !context.is_mirror(self.partition));
+            let (end, mut runs) =
+                (partition.map_or(i64::MAX, |own| own.high_watermark.0), response.state.runs);
+            runs.retain(|run| run.first_offset < end);
+            runs.iter_mut().for_each(|run| run.last_offset = run.last_offset.min(end - 1));
             self.window =
-                Some(Window::new(self.settings(context), response.state.start_offset, &response.state.runs));
+                Some(Window::new(self.settings(context), response.state.start_offset.min(end), &runs));
         }
         Ok(())
     }

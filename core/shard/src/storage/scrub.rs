@@ -290,9 +290,21 @@ impl Storage {
         }
     }
 
-    fn end_verification(&mut self, context: &mut ShardContext, verification: Verification) {
+    fn end_verification(&mut self, context: &mut ShardContext, mut verification: Verification) {
         match verification.requester {
-            Requester::Client(call) => context.reply(call, Reply::Scrubbed(verification.progress)),
+            Requester::Client(call) => {
+                let (group, progress) = (verification.group, &mut verification.progress);
+                if progress.next_offset >= progress.end_offset && context.is_log_start_uncertain(group) {
+                    progress.errors.push(match context.fuller_replica(group) {
+                        Some((start, node)) => {
+                            format!("the replica lacks records from offset {start}, which node {node} has")
+                        }
+                        None => "the replica has lost its oldest records, which another replica may have"
+                            .to_owned(),
+                    });
+                }
+                context.reply(call, Reply::Scrubbed(verification.progress))
+            }
             Requester::Leader(node, from) => {
                 self.report_verified(context, (node, from), verification.group, &verification.progress)
             }

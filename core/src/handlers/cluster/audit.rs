@@ -12,10 +12,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 
+use chronik_core_health::recovery::{PartitionRecovery, RecoveryAction, RecoveryRequest};
 use chronik_net::codec::messages::create_acls_request::AclCreation;
 use chronik_net::codec::messages::delete_acls_response::DeleteAclsMatchingAcl;
 use chronik_net::codec::messages::{
     AlterClientQuotasRequest, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, TopicName,
+    UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
 use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use chronik_net::codec::{Request, Response, tags};
@@ -79,10 +81,11 @@ fn is_change(request: &Request) -> bool {
         // chronik's own changes have no dry run.
         Request::UpdateFeatures(request) => {
             !request.validate_only
-                || [tags::RESTORE, tags::MIRROR]
+                || [tags::RESTORE, tags::MIRROR, tags::RECOVERY]
                     .iter()
                     .any(|tag| request.unknown_tagged_fields.contains_key(tag))
         }
+        Request::ElectLeaders(request) => request.election_type == super::elections::UNCLEAN,
         Request::DeleteTopics(_)
         | Request::DeleteGroups(_)
         | Request::AlterPartitionReassignments(_)
@@ -133,6 +136,19 @@ fn applied_changes(request: &Request, response: &Response) -> (&'static str, Vec
             });
             ("partitions reassigned", applied_items(rows.filter(|_| response.error_code == 0)))
         }
+        (_, Response::ElectLeaders(response)) => {
+            let rows = response.replica_election_results.iter().flat_map(|topic| {
+                let partitions = topic.partition_result.iter();
+                partitions
+                    .map(|row| (row.error_code, format!("{} {}", quoted(&topic.topic), row.partition_id)))
+            });
+            ("partitions recovered", applied_items(rows))
+        }
+        (Request::UpdateFeatures(request), Response::UpdateFeatures(response))
+            if request.unknown_tagged_fields.contains_key(&tags::RECOVERY) =>
+        {
+            ("partitions recovered", recovered_partitions(request, response).unwrap_or_default())
+        }
         (Request::AlterConfigs(request), Response::AlterConfigs(response)) => {
             let rows = request.resources.iter().zip(&response.responses).map(|(resource, row)| {
                 let names = resource.configs.iter().map(|config| &*config.name);
@@ -149,6 +165,23 @@ fn applied_changes(request: &Request, response: &Response) -> (&'static str, Vec
         }
         _ => group_changes(request, response),
     }
+}
+
+fn recovered_partitions(
+    request: &UpdateFeaturesRequest,
+    response: &UpdateFeaturesResponse,
+) -> Option<Vec<String>> {
+    let request: RecoveryRequest =
+        serde_json::from_slice(request.unknown_tagged_fields.get(&tags::RECOVERY)?).ok()?;
+    let results: Vec<PartitionRecovery> =
+        serde_json::from_slice(response.unknown_tagged_fields.get(&tags::RECOVERY)?).ok()?;
+    let is_recovered = |one: &&PartitionRecovery| {
+        request.accepts_loss && matches!(one.action, RecoveryAction::KeepCopy | RecoveryAction::RestartEmpty)
+    };
+    let item = |one: &PartitionRecovery| {
+        format!("{} {} at offset {}", quoted(&one.topic), one.partition, one.end_offset)
+    };
+    Some(applied_items(results.iter().filter(is_recovered).map(|one| (response.error_code, item(one)))))
 }
 
 fn group_changes(request: &Request, response: &Response) -> (&'static str, Vec<String>) {

@@ -32,20 +32,45 @@ pub(crate) const RESOURCE_BROKER_LOGGER: i8 = 8;
 /// Kafka's config source for logger levels.
 const SOURCE_BROKER_LOGGER: i8 = 6;
 
-/// This config is always reported as `false`, because Raft never elects an unclean leader.
+/// Number of resources after which the shard's other work gets a turn. A topic has about 50 configs.
+const RESOURCES_PER_STEP: usize = 32;
+
+/// This config is always reported as `false`, because an unclean election happens only on request.
 const UNCLEAN_ELECTION_CONFIG: &str = "unclean.leader.election.enable";
 
 /// Handles a DescribeConfigs request.
 #[must_use]
 pub fn describe_configs(snapshot: &Snapshot, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
+    DescribeConfigsResponse::default().with_results(results(snapshot, request).collect())
+}
+
+/// Like [`describe_configs`], but yields, because tools describe thousands of topics in one request.
+pub(crate) async fn describe_in_steps(
+    snapshot: &Snapshot,
+    request: &DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let mut response = DescribeConfigsResponse::default();
+    for result in results(snapshot, request) {
+        response.results.push(result);
+        if response.results.len() % RESOURCES_PER_STEP == 0 {
+            chronik_net::rt::executor::yield_now().await;
+        }
+    }
+    response
+}
+
+fn results(
+    snapshot: &Snapshot,
+    request: &DescribeConfigsRequest,
+) -> impl Iterator<Item = DescribeConfigsResult> {
     // Describe a repeated resource only once, so that a small request cannot produce a million listings.
     let mut seen = BTreeSet::new();
-    let distinct = request.resources.iter().filter(|resource| {
+    let distinct = request.resources.iter().filter(move |resource| {
         let keys: Option<Vec<&str>> =
             resource.configuration_keys.as_ref().map(|keys| keys.iter().map(|key| &**key).collect());
         seen.insert((resource.resource_type, &*resource.resource_name, keys))
     });
-    let results = distinct.map(|resource| {
+    distinct.map(|resource| {
         let row = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
@@ -55,8 +80,7 @@ pub fn describe_configs(snapshot: &Snapshot, request: &DescribeConfigsRequest) -
                 row.with_error_code(code.code()).with_error_message(Some(StrBytes::from_string(message)))
             }
         }
-    });
-    DescribeConfigsResponse::default().with_results(results.collect())
+    })
 }
 
 type DescribeResult = Result<Vec<DescribeConfigsResourceResult>, (ResponseError, String)>;

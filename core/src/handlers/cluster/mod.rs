@@ -11,6 +11,8 @@ pub(crate) mod metadata;
 pub(crate) mod metadata_changes;
 pub(crate) mod topic_partitions;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use chronik_net::codec::tags;
 use kafka_protocol::error::ResponseError;
@@ -85,13 +87,17 @@ pub fn list_reassignments(
 ) -> ListPartitionReassignmentsResponse {
     let topics: Vec<OngoingTopicReassignment> = match &request.topics {
         None => snapshot.topics.values().filter_map(|view| ongoing_reassignments(view, |_| true)).collect(),
-        Some(named) => named
-            .iter()
-            .filter_map(|topic| {
-                let view = snapshot.topic(topic.name.as_str())?;
-                ongoing_reassignments(view, |index| topic.partition_indexes.contains(&index))
-            })
-            .collect(),
+        Some(named) => {
+            // A repeated topic is visited once, so that a small request cannot occupy the shard.
+            let mut requested = BTreeMap::<&str, BTreeSet<i32>>::new();
+            for topic in named {
+                requested.entry(topic.name.as_str()).or_default().extend(&topic.partition_indexes);
+            }
+            let of_topic = |(name, indexes): (&str, BTreeSet<i32>)| {
+                ongoing_reassignments(snapshot.topic(name)?, |index| indexes.contains(&index))
+            };
+            requested.into_iter().filter_map(of_topic).collect()
+        }
     };
     ListPartitionReassignmentsResponse::default().with_error_message(None).with_topics(topics)
 }

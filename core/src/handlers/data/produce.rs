@@ -1,8 +1,8 @@
 //! Produce: splits a request by owning shard and merges the results into one response.
 //!
 //! Runs on the connection's shard. [`start`] sends every part before it returns, so the batches of one
-//! connection reach each partition in arrival order. The codec splits the record bytes off the frame, and
-//! they are passed on without copying.
+//! connection reach each partition in arrival order. The codec splits the record bytes off the frame. A batch
+//! that is nearly the whole frame is passed on without copying, and any other is copied ([`detach_from_frame`]).
 //!
 //! Invariant: a topic that the client may not write to is not looked up, so the response does not reveal
 //! whether it exists.
@@ -11,9 +11,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use chronik_net::codec::{
     CurrentLeader, ErrorCode, NodeEndpoint, ProducePartitionResponse, ProduceRequest, ProduceResponse,
-    ProduceTopic, ProduceTopicResponse, RecordError, RequestHeader,
+    ProduceTopic, ProduceTopicResponse, RecordError, RequestHeader, StrBytes, TopicRef,
 };
 use chronik_security::acl::Operation;
 use chronik_wal::batch::{self, BatchInfo};
@@ -43,6 +44,12 @@ const TRANSACTION_ABORTABLE_MIN_VERSION: i16 = 11;
 /// First version in which the partition leader, rather than the client, adds a partition to the transaction
 /// (KIP-890).
 const TRANSACTION_V2_MIN_VERSION: i16 = 12;
+
+/// Bytes of a frame that any batch may keep in memory besides its own: about those of a request header.
+const FRAME_SLACK_BYTES: usize = 128;
+
+/// Size from which copying a batch would delay the shard by about a millisecond.
+const LARGE_BATCH_BYTES: usize = 4 << 20;
 
 /// The position of an item's result in the response.
 #[derive(Clone, Copy)]
@@ -75,6 +82,40 @@ struct PendingProduce {
     pending_replies: usize,
     meter: QuotaMeter,
     on_complete: Option<CompletionCallback>,
+}
+
+/// Returns whether a batch may stay in its frame, all of which then lives as long as the batch.
+fn may_keep_frame(batch_bytes: usize, frame_bytes: usize) -> bool {
+    let slack_max = if batch_bytes < LARGE_BATCH_BYTES { batch_bytes / 8 } else { batch_bytes };
+    frame_bytes.saturating_sub(batch_bytes) <= slack_max.max(FRAME_SLACK_BYTES)
+}
+
+/// Gives each batch its own memory, unless it is most of the frame. A partition keeps its newest batches in memory and
+/// counts only their lengths, so a small batch of a quiet partition would keep a large request alive for long.
+pub(crate) fn detach_from_frame(
+    mut header: RequestHeader,
+    request: &mut ProduceRequest,
+    frame_bytes: usize,
+) -> RequestHeader {
+    let mut keeps_frame = false;
+    let partitions = request.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    for records in partitions.filter_map(|partition| partition.records.as_mut()) {
+        match may_keep_frame(records.len(), frame_bytes) {
+            true => keeps_frame = true,
+            false => *records = BytesMut::from(&records[..]),
+        }
+    }
+    // The names wait for the response, and would keep the frame in memory beside the copies.
+    if !keeps_frame {
+        let copy = |text: &mut StrBytes| *text = StrBytes::from_string(text.to_string());
+        header.client_id.iter_mut().for_each(copy);
+        for topic in &mut request.topics {
+            if let TopicRef::Name(name) = &mut topic.topic {
+                copy(name);
+            }
+        }
+    }
+    header
 }
 
 /// Sends the batches to their owning shards. `on_complete` is called with the outcome, possibly before this function

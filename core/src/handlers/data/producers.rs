@@ -1,6 +1,7 @@
 //! DescribeProducers: the active producers of a partition, as known to its leader. Runs on the connection's
 //! shard.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use chronik_net::codec::messages::describe_producers_response::{
@@ -18,10 +19,11 @@ use crate::shard::message::{Reply, Request as ShardRequest};
 pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeProducersRequest) -> Response {
     let snapshot = context.router.snapshot();
     let mut response = DescribeProducersResponse::default();
-    let mut items = Vec::new();
+    let (mut items, mut described) = (Vec::new(), BTreeSet::new());
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
-        for index in &topic.partition_indexes {
+        // A repeated partition gets one entry, so that a small request cannot produce a huge response.
+        for index in topic.partition_indexes.iter().filter(|index| described.insert((&topic.name, **index))) {
             let mut result = PartitionResponse::default().with_partition_index(*index);
             match resolve_name(&snapshot, &topic.name, *index) {
                 Ok(group) => items.push(((response.topics.len(), partitions.len()), group, group)),

@@ -7,6 +7,7 @@
 pub(crate) mod find_coordinator;
 pub(crate) mod modern;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -182,7 +183,11 @@ async fn fetch_offsets_of_groups(
     request: OffsetFetchRequest,
 ) -> Response {
     let mut merged = OffsetFetchResponse::default();
-    for group in request.groups {
+    // A repeated request for all of a group's offsets gets one entry, so that it cannot produce a huge response.
+    let mut listed = BTreeSet::new();
+    for group in
+        request.groups.into_iter().filter(|one| one.topics.is_some() || listed.insert(one.group_id.clone()))
+    {
         let id = group.group_id.clone();
         let part = OffsetFetchRequest::default()
             .with_require_stable(request.require_stable)
@@ -205,7 +210,8 @@ async fn describe(
     let includes_operations =
         request.include_authorized_operations && caller.version >= AUTHORIZED_OPERATIONS_MIN_VERSION;
     let mut merged = DescribeGroupsResponse::default();
-    for group in request.groups {
+    let mut described = BTreeSet::new();
+    for group in request.groups.into_iter().filter(|group| described.insert(group.clone())) {
         let part = DescribeGroupsRequest::default()
             .with_include_authorized_operations(request.include_authorized_operations)
             .with_groups(vec![group.clone()]);

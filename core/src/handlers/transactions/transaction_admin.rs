@@ -1,6 +1,7 @@
 //! Transaction admin APIs: ListTransactions, DescribeTransactions, and WriteTxnMarkers for ending a hanging
 //! transaction. Runs on the connection's shard.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use chronik_net::codec::messages::describe_transactions_response::{TopicData, TransactionState};
@@ -14,7 +15,7 @@ use chronik_net::codec::messages::{
 };
 use chronik_net::codec::{ErrorCode, Response, StrBytes, WriteTxnMarkersRequest};
 use chronik_wal::records::Marker;
-use regex::Regex;
+use regex::RegexBuilder;
 
 use super::send;
 use crate::coordinator::transaction::{
@@ -29,6 +30,9 @@ use crate::shard::message::{MarkerItem, Reply, Request as ShardRequest};
 /// nothing.
 const TRANSIENT_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
 
+/// Maximum size of a compiled pattern. A larger one would take the shard milliseconds to compile.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
@@ -36,7 +40,8 @@ fn text(text: &str) -> StrBytes {
 /// Handles a DescribeTransactions request.
 pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeTransactionsRequest) -> Response {
     let mut response = DescribeTransactionsResponse::default();
-    for id in request.transactional_ids {
+    let mut described = BTreeSet::new();
+    for id in request.transactional_ids.into_iter().filter(|id| described.insert(id.clone())) {
         let state = match send(&context, &id, TransactionOperation::Describe).await {
             TransactionResponse::Described(view) => to_transaction_state(&view),
             TransactionResponse::Refused(error) => TransactionState::default().with_error_code(error.code()),
@@ -76,9 +81,12 @@ pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsR
         |name: &&StrBytes| State::from_name(name).is_some() || TRANSIENT_STATES.contains(&&***name);
     response.unknown_state_filters =
         request.state_filters.iter().filter(|name| !is_known(name)).cloned().collect();
-    let states: Vec<State> = request.state_filters.iter().filter_map(|name| State::from_name(name)).collect();
+    let names = BTreeSet::from_iter(&request.state_filters);
+    let states: Vec<State> = names.into_iter().filter_map(|name| State::from_name(name)).collect();
+    let compile =
+        |pattern| RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(PATTERN_BYTES_MAX).build();
     let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
-    let pattern = match pattern.map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose() {
+    let pattern = match pattern.map(compile).transpose() {
         Ok(pattern) => pattern,
         Err(error) => {
             tracing::debug!(%error, "the ListTransactions pattern is not a valid regular expression");
@@ -86,11 +94,10 @@ pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsR
             return Response::ListTransactions(response);
         }
     };
-    let filter = ListFilter {
-        states: states.clone(),
-        producers: request.producer_id_filters.iter().map(|id| id.0).collect(),
-        duration_ms: request.duration_filter,
-    };
+    // The producers are filtered here, because a long list would be copied to every shard and searched for every id.
+    let producers: BTreeSet<i64> = request.producer_id_filters.iter().map(|id| id.0).collect();
+    let filter =
+        ListFilter { states: states.clone(), producers: Vec::new(), duration_ms: request.duration_filter };
     let is_filter_unsatisfiable = states.is_empty() && !request.state_filters.is_empty();
     let request = TransactionRequest { id: "".into(), question: TransactionOperation::List(filter) };
     let send =
@@ -111,7 +118,9 @@ pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsR
         }
     }
     views.retain(|view| {
-        !is_filter_unsatisfiable && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&view.id))
+        !is_filter_unsatisfiable
+            && (producers.is_empty() || producers.contains(&view.producer.id))
+            && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&view.id))
     });
     views.sort_by(|one, other| one.id.cmp(&other.id));
     let listed = |view: &TransactionView| {

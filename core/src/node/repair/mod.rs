@@ -85,7 +85,7 @@ pub enum RepairError {
         "{0} has replicas on other nodes, and has lost more than its oldest segments, so nothing was changed. \
          If a majority of its replicas is intact, start the node, which rebuilds it; if the node does not \
          start, replace it (see \"Repair a node\" in the manual). Otherwise put the files back, or run \
-         `cluster recover --unsafe` on the node with the best copy"
+         `cluster recover-partitions`, which continues from the best intact copy"
     )]
     HasReplicas(String),
 }

@@ -204,7 +204,8 @@ pub(super) fn finish_batch(
             let mut batch = BytesMut::with_capacity(HEADER_BYTES + uncompressed.len() / 2);
             batch.put_bytes(0, HEADER_BYTES);
             compress_into(codec, levels, &uncompressed[HEADER_BYTES..], &mut batch)?;
-            batch
+            // Copied, because the batch may stay in a tail, which counts only its length.
+            if batch.capacity() - batch.len() > batch.len() / 8 { BytesMut::from(&batch[..]) } else { batch }
         }
     };
     let Ok(length) = i32::try_from(batch.len() - LENGTH_PREFIX_BYTES) else {

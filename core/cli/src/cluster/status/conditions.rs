@@ -8,7 +8,7 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use serde::Deserialize;
 
 use super::Responses;
-use crate::cluster::view::View;
+use crate::cluster::view::{Partition, View};
 
 /// The part of a node's report that is needed here. An older node leaves it out.
 #[derive(Default, Deserialize)]
@@ -55,9 +55,12 @@ pub(super) fn majority_has_controller(view: &View, node_conditions: &NodeConditi
 
 /// Returns a line for each fault that the cluster's metadata does not already show.
 pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<String> {
+    let offline: std::collections::BTreeSet<String> = view.offline().map(Partition::name).collect();
     let is_visible_in_metadata = |condition: &Condition| {
         condition.is(Kind::NoController) && view.quorum_error.is_some()
-            || condition.is(Kind::PartitionsOffline) && view.offline().next().is_some()
+            || condition.is(Kind::PartitionsOffline)
+                && !offline.is_empty()
+                && condition.partitions.iter().all(|name| offline.contains(name))
             || condition.is(Kind::UnderReplicated)
                 && view.under_replicated().chain(view.reassigning()).next().is_some()
             || condition.is(Kind::NodeUnreachable)

@@ -319,24 +319,36 @@ impl Group {
         if !self.uses_consumer_protocol() {
             return None;
         }
-        let mut topics = BTreeSet::new();
+        let (mut topics, mut previous) = (BTreeSet::new(), Vec::new());
         for member in self.members.values() {
             let metadata = member.metadata(self.protocol.as_deref()?);
-            topics.extend(subscription_topics(&metadata)?);
+            add_subscribed_topics(&metadata, &mut topics, &mut previous)?;
         }
         Some(topics)
     }
 }
 
-/// Parses the topics of a consumer subscription. Every version starts with the fields of version 0: version,
-/// topics.
-fn subscription_topics(metadata: &[u8]) -> Option<Vec<Name>> {
+/// Adds the topics of a consumer subscription to `topics`. Every version starts with the fields of version 0: version,
+/// topics. Members mostly repeat the list of the `previous` one, which then costs no allocation and no lookup.
+fn add_subscribed_topics(
+    metadata: &[u8],
+    topics: &mut BTreeSet<Name>,
+    previous: &mut Vec<Name>,
+) -> Option<()> {
     let mut reader = record_reader(metadata);
     let version = reader.i16().ok()?;
     if version < 0 {
         return None;
     }
     // Each topic name takes at least its two length bytes.
-    let count = reader.array_length(2).ok()?;
-    (0..count).map(|_| reader.string().ok().map(Name::from)).collect()
+    for index in 0..reader.array_length(2).ok()? {
+        let name = reader.string().ok()?;
+        if previous.get(index).is_none_or(|known| **known != *name) {
+            let name = Name::from(name);
+            topics.insert(name.clone());
+            previous.truncate(index);
+            previous.push(name);
+        }
+    }
+    Some(())
 }

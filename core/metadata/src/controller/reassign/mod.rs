@@ -336,6 +336,12 @@ fn plan_partition(
     let partition = at
         .and_then(|at| existing_topic.partitions.get(at))
         .ok_or_else(|| unknown(format!("Unable to find partition {name}:{index}.")))?;
+    if state.awaits_recovery(PartitionKey(existing_topic.id, index)) {
+        let message = format!(
+            "Partition {name}:{index} is being recovered, and can be reassigned once it has a leader."
+        );
+        return Err(EntryError::new(ResponseError::ReassignmentInProgress, message));
+    }
     let requested_nodes: Vec<NodeId> = match &request.replicas {
         Some(nodes) => nodes.iter().map(|node| NodeId(node.0)).collect(),
         None => original_brokers(partition)?,
@@ -347,7 +353,7 @@ fn plan_partition(
         let message = format!("The replication factor is changed from {factor} to {}", requested_nodes.len());
         return Err(EntryError::new(ResponseError::InvalidReplicationFactor, message));
     }
-    let replicas = with_peer_ids(&requested_nodes, partition, state.next_ids().1);
+    let replicas = with_peer_ids(&requested_nodes, partition, state);
     if replicas == target {
         return Ok(None);
     }
@@ -391,14 +397,15 @@ pub(super) fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(),
 }
 
 /// Pairs each broker with its existing peer id or a new one. If a replica that is being removed is requested
-/// again, it keeps its id, because it retains its log, term and vote until the reassignment completes.
-pub(super) fn with_peer_ids(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<Replica> {
-    let mut next = next.0;
+/// again, it keeps its id, because it retains its log, term and vote until the reassignment completes. A lost replica
+/// does not.
+pub(super) fn with_peer_ids(nodes: &[NodeId], partition: &Partition, state: &MetadataState) -> Vec<Replica> {
+    let (_, PeerId(mut next)) = state.next_ids();
     let mut replicas = Vec::with_capacity(nodes.len());
     for node in nodes {
         let on_node = partition.replicas.iter().filter(|replica| replica.node == *node);
         // If a node has two incarnations, the newer one belongs to its current data directory.
-        let existing_replica = on_node.max_by_key(|replica| replica.peer);
+        let existing_replica = on_node.max_by_key(|replica| replica.peer).filter(|one| !state.is_lost(**one));
         replicas.push(existing_replica.copied().unwrap_or_else(|| {
             let new_replica = Replica { node: *node, peer: PeerId(next) };
             next += 1;

@@ -27,6 +27,7 @@ use crate::command::{
     MIRRORS, Replica, TIERING, TRANSACTION_VERSION, WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::groups::GroupSettings;
+use crate::membership;
 use crate::registry::RegistryNodes;
 use crate::state::{Change, MetadataState, Partition, Topic};
 
@@ -35,7 +36,7 @@ use crate::state::{Change, MetadataState, Partition, Topic};
 const JOINING_NODES_MAX: usize = 64;
 
 /// Builds the snapshots. There is one per node, on shard 0.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SnapshotBuilder {
     next_snapshot: Snapshot,
     dirty: bool,
@@ -207,6 +208,9 @@ impl SnapshotBuilder {
             Change::FeatureChanged(name) if balancer::is_mark(name) => {
                 self.next_snapshot.balancer.marks = balancer::marks(state).into()
             }
+            Change::FeatureChanged(name) if membership::is_mark(name) => {
+                self.next_snapshot.balancer.membership.update(name, state.feature_level(name))
+            }
             Change::ConfigsChanged(_) | Change::FeatureChanged(_) => {
                 self.refresh_configs_and_features(state);
                 self.resolve_all_topics();
@@ -313,6 +317,13 @@ impl SnapshotBuilder {
         }
     }
 
+    /// Records whether this node is cut off from nodes that others can reach. Internal.
+    #[doc(hidden)]
+    pub fn set_partial_network(&mut self, is_partial: bool) {
+        let known = &mut self.next_snapshot.balancer.membership.has_partial_network;
+        self.dirty |= std::mem::replace(known, is_partial) != is_partial;
+    }
+
     fn view_mut(&mut self, topic: &Uuid, partition_index: i32) -> Option<&mut PartitionView> {
         let name = self.next_snapshot.names.get(topic)?;
         let view = Arc::make_mut(self.next_snapshot.topics.get_mut(name)?);
@@ -357,6 +368,7 @@ impl SnapshotBuilder {
         self.next_snapshot.balancer = BalancerView {
             config: BalancerConfig::resolve(&layers).into(),
             marks: balancer::marks(state).into(),
+            membership: self.next_snapshot.balancer.membership.with_marks_of(state),
         };
         self.next_snapshot.kafka_4_4_level = state.feature_level(KAFKA_4_4);
         self.next_snapshot.has_client_metrics = state.feature_level(CLIENT_METRICS) >= CLIENT_METRICS_USED;

@@ -66,11 +66,15 @@ impl Cluster {
     #[must_use]
     pub fn of(snapshot: &Snapshot, wall_ms: i64, state_bytes_max: usize) -> Self {
         let record_bytes_max = snapshot.topic(SCHEMAS).map(|topic| topic.config.max_message_bytes as usize);
+        // A recovery may have lost the highest ids, so the cluster then counts as another one that has a copy.
+        let (id, recoveries) =
+            (snapshot.cluster_id.clone().unwrap_or_default(), snapshot.registry.recoveries());
+        let id = if recoveries == 0 { id } else { format!("{id}/{recoveries}").into() };
         Self {
-            has_copied_topics: snapshot.has_mirrors || !snapshot.store.restored.is_empty(),
+            has_copied_topics: recoveries > 0 || snapshot.has_mirrors || !snapshot.store.restored.is_empty(),
             record_bytes_max: record_bytes_max.unwrap_or(RECORD_BYTES_DEFAULT),
             state_bytes_max,
-            ..Self::new(snapshot.cluster_id.clone().unwrap_or_default(), wall_ms)
+            ..Self::new(id, wall_ms)
         }
     }
 }

@@ -294,6 +294,9 @@ impl ClientRequests {
         let Some(partition) = context.partitions.get(&item.group) else {
             return Source::Done(FetchOutcome::rejected(context.missing_partition_error(item.group)));
         };
+        if item.offset < partition.log_start && context.is_log_start_uncertain(item.group) {
+            return Source::Done(FetchOutcome::rejected(ErrorCode::NotLeaderOrFollower));
+        }
         if let (Some(Leadership::Follower { term, .. }), Some(tail), Some(rack)) =
             (context.driver.leadership(item.group), context.driver.tail(item.group), rack)
         {

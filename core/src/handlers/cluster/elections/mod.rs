@@ -1,6 +1,9 @@
-//! ElectLeaders, versions 0 to 2. A preferred election is a Raft leadership transfer. An unclean election is
-//! never performed, because a lagging replica lacks acknowledged records (core/docs/safety.md, rule 27).
+//! ElectLeaders, versions 0 to 2. A preferred election is a Raft leadership transfer. An unclean election
+//! recovers a partition that has lost its majority (`unclean.rs`).
 
+mod unclean;
+
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use chronik_net::codec::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
@@ -16,11 +19,14 @@ use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// Kafka's codes for the two election types.
 const PREFERRED: i8 = 0;
-const UNCLEAN: i8 = 1;
+pub(super) const UNCLEAN: i8 = 1;
 
 /// Maximum time to wait for the elections, regardless of the request's timeout. An election may never
 /// complete, because other requests may be moving the same leaders elsewhere.
 const WAIT_MS_MAX: u32 = 30_000;
+
+/// Minimum time for an unclean election, in which the replicas must describe themselves.
+const UNCLEAN_WAIT_MS_MIN: u32 = 5_000;
 
 /// The result for one partition. It has no error while its election is in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +34,12 @@ struct Row {
     topic: TopicName,
     index: i32,
     error: Option<(ResponseError, String)>,
+}
+
+impl Row {
+    fn needs_no_election(&self) -> bool {
+        matches!(self.error, Some((ResponseError::ElectionNotNeeded, _)))
+    }
 }
 
 /// The result of validating a request, before any leader is contacted.
@@ -45,9 +57,12 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
         return Response::ElectLeaders(ElectLeadersResponse::default().with_error_code(code));
     }
     let mut plan = plan_elections(&context.router.snapshot(), &request);
-    if !plan.elections.is_empty() {
+    let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0).min(WAIT_MS_MAX);
+    if request.election_type == UNCLEAN {
+        let is_for_all = request.topic_partitions.is_none();
+        unclean::elect(context, &mut plan.rows, is_for_all, timeout_ms.max(UNCLEAN_WAIT_MS_MIN)).await;
+    } else if !plan.elections.is_empty() {
         let elections = plan.elections.iter().map(|(_, election)| *election).collect();
-        let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0).min(WAIT_MS_MAX);
         let query = ShardRequest::Elect { elections, timeout_ms };
         let unfinished = match context.router.request(ShardId(0), query).1.await {
             Some(Reply::Elected(unfinished)) => Some(unfinished),
@@ -64,8 +79,9 @@ impl ElectionPlan {
     /// Marks the unfinished elections, given in `unfinished`, as failed. If `unfinished` is `None`, marks all elections
     /// as failed.
     fn mark_unfinished(&mut self, unfinished: Option<&[Election]>) {
+        let unfinished: Option<BTreeSet<_>> = unfinished.map(|all| all.iter().map(|one| one.group).collect());
         for (row, election) in &self.elections {
-            if unfinished.is_none_or(|unfinished| unfinished.contains(election)) {
+            if unfinished.as_ref().is_none_or(|groups| groups.contains(&election.group)) {
                 let message = format!("Broker {} did not become the leader in time.", election.to);
                 self.rows[*row].error = Some((ResponseError::PreferredLeaderNotAvailable, message));
             }
@@ -134,15 +150,8 @@ fn choose_leader(
     let leader = partition.leader.filter(|leader| is_up(leader.node));
     let not_needed = "Leader election not needed for topic partition.";
     if election_type == UNCLEAN {
-        return match leader {
-            Some(_) => reject(ResponseError::ElectionNotNeeded, not_needed),
-            None => reject(
-                ResponseError::EligibleLeadersNotAvailable,
-                "Unclean leader election is not supported because it would lose acknowledged records. \
-                 Restart a majority of the replicas; if their disks are lost, stop a node and run \
-                 chronik-server cluster recover --unsafe on its data.",
-            ),
-        };
+        // This stands unless the active controller finds that the partition has no majority.
+        return reject(ResponseError::ElectionNotNeeded, not_needed);
     }
     let preferred = partition.target().first().map(|replica| replica.node);
     let Some(preferred) = preferred.filter(|node| is_up(*node)) else {

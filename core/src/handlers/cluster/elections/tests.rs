@@ -1,5 +1,6 @@
 //! Tests of the per-partition results of ElectLeaders. The expected rows are those that Kafka 4.3.1 returns.
 
+use chronik_core_health::recovery::{PartitionRecovery, RecoveryAction};
 use chronik_net::codec::messages::elect_leaders_request::TopicPartitions;
 use chronik_wal::types::{NodeId, Term};
 use uuid::Uuid;
@@ -113,13 +114,32 @@ fn a_preferred_leader_is_elected_if_it_can_take_over() {
 }
 
 #[test]
-fn an_unclean_leader_is_never_elected() {
-    let mut fixture = fixture_with_leaders();
-    fixture.builder.set_broker_reachable(NodeId(1), false);
-    let reported = response_rows(&fixture, &elect_request(UNCLEAN, Some(&[("t", 0)])));
-    assert_eq!(reported[0].2, 83);
-    assert!(reported[0].3.contains("recover --unsafe"), "{}", reported[0].3);
-    assert!(plan_elections(fixture.builder.current(), &elect_request(UNCLEAN, None)).elections.is_empty());
+fn an_unclean_election_reports_what_the_controller_has_decided() {
+    let result = |partition, action, reason: Option<&str>| PartitionRecovery {
+        topic: "t".to_owned(),
+        partition,
+        action,
+        node: None,
+        start_offset: 0,
+        end_offset: 0,
+        abandoned_nodes: Vec::new(),
+        replicas: Vec::new(),
+        reason: reason.map(str::to_owned),
+    };
+    let results =
+        [result(0, RecoveryAction::KeepCopy, None), result(1, RecoveryAction::Blocked, Some("why"))];
+    let request = elect_request(UNCLEAN, Some(&[("t", 0), ("t", 1), ("t", 2), ("t", 9)]));
+    for (failure, undecided_code) in [(None, 84), (Some((ResponseError::NotController, String::new())), 41)] {
+        let mut plan = plan_elections(fixture_with_leaders().builder.current(), &request);
+        assert!(plan.elections.is_empty());
+        unclean::apply_results(&mut plan.rows, &results, failure.as_ref());
+        let reported = rows(&response(plan.rows, true));
+        assert_eq!(Vec::from_iter(reported.iter().map(|row| row.2)), [0, 83, undecided_code, 3]);
+        assert!(
+            reported[1].3.contains("why") && reported[1].3.contains("recover-partitions"),
+            "{reported:?}"
+        );
+    }
 }
 
 #[test]

@@ -4,7 +4,9 @@
 //! Each replica on this node becomes the only voter of its Raft group. The replica keeps all its entries,
 //! even those that it does not know to be committed, because they may have been acknowledged. Entries that
 //! only the other nodes had are lost. The other brokers and their replicas are removed from the metadata.
-//! Partitions with no replica on this node stay leaderless until they are deleted.
+//! Partitions with no replica on this node stay leaderless until they are deleted, or until `cluster
+//! recover-partitions` starts them empty. Those of internal topics start empty at once, so that every group and
+//! transactional id has a coordinator.
 //!
 //! Each replica becomes a new incarnation, with a new peer id and a much higher term. If another node returns
 //! with its old data, its messages match no replica here, and it can lead only in an older term. The data of
@@ -29,11 +31,15 @@ use uuid::Uuid;
 use super::prefix::{TERM_INCREASE, ValidPrefix};
 use super::{Repair, RepairError, load_identity, shard_of};
 use crate::config::tiering::READ_ONLY;
+use crate::metadata::balancer::PartitionKey;
 use crate::metadata::command::{Command, ConfigScope, MetadataReplica, Replica};
 use crate::metadata::image;
 use crate::metadata::state::MetadataState;
 use crate::node::outdated;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
+
+/// Distance from the last recorded term, for a partition of which this node has no replica.
+const BLIND_TERM_INCREASE: u64 = 100_000;
 
 /// A planned recovery, before it is carried out.
 pub struct Recovery<'a> {
@@ -130,11 +136,20 @@ impl Recovery<'_> {
         let snapshot = self.repair.checked_snapshot(&self.identity, &state)?;
         let set_aside = ReplacedReplicaDir::list(self.repair.disk, &self.repair.store);
         for topic in snapshot.topics.values() {
+            state.announce_loss(&topic.name).iter().for_each(|command| apply(&mut state, command));
             for (partition, index) in topic.partitions.iter().zip(0..) {
-                let group = partition.group;
+                let (group, key) = (partition.group, PartitionKey(topic.id, index));
+                state.end_recovery(key).iter().for_each(|command| apply(&mut state, command));
                 let partition_id = partition_identity(topic, index, group);
-                let Some(local_replica) = partition.replica_on(node) else {
+                let Some(local_replica) = partition.replica_on(node).filter(|one| !snapshot.is_lost(*one))
+                else {
                     self.summary.elsewhere.push(partition_id.directory_name());
+                    if topic.is_internal() {
+                        let known = partition.leader.map_or(0, |leader| leader.epoch.0.unsigned_abs());
+                        let term = Term(u64::from(known) + BLIND_TERM_INCREASE);
+                        let commands = state.begin_recovery(key, (node, None), term, vec![node]);
+                        commands.iter().for_each(|command| apply(&mut state, command));
+                    }
                     continue;
                 };
                 for files in set_aside.iter().filter(|files| files.group == group) {

@@ -180,6 +180,9 @@ impl AssignmentBuilder<'_> {
             weight.then(one_subscribers.len().cmp(&other_subscribers.len()))
         });
         for (topic, subscribers) in &topics {
+            if owners[*topic].iter().all(Option::is_some) {
+                continue;
+            }
             let mut by_load: BTreeSet<(usize, usize)> =
                 subscribers.iter().map(|one| (loads[*one], *one)).collect();
             for owner in owners[*topic].iter_mut().filter(|owner| owner.is_none()) {
@@ -207,6 +210,11 @@ impl AssignmentBuilder<'_> {
 /// Moves partitions of one topic from the most loaded owners to the least loaded subscribers. Returns the
 /// number moved.
 fn balance_topic(owners: &mut [Option<usize>], subscribers: &[usize], loads: &mut [usize]) -> usize {
+    // Most topics are balanced already, and the sets below cost far more than this check.
+    let load_max = owners.iter().flatten().map(|one| loads[*one]).max().unwrap_or(0);
+    if subscribers.iter().all(|one| load_max <= loads[*one] + 1) {
+        return 0;
+    }
     let mut owned_partitions: BTreeSet<(usize, usize)> =
         owners.iter().zip(0..).filter_map(|(owner, partition)| Some(((*owner)?, partition))).collect();
     let mut donors: BTreeSet<(usize, usize)> =

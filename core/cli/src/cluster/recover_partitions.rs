@@ -1,0 +1,255 @@
+//! `cluster recover-partitions`: revives partitions that have lost their majority (core/docs/gone-for-good.md).
+//! Internal.
+//!
+//! The active controller decides and acts. This command says what may be lost, and waits for the leaders.
+//! Invariant: nothing is changed without `--accept-loss`.
+
+use std::fmt::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use chronik_core_config::cli::ClientArgs;
+use chronik_core_health::recovery::{PartitionRecovery, RecoveryAction, RecoveryRequest, RecoveryRun};
+use chronik_net_client::client::{Client, Deadline};
+use chronik_net_client::error::error_text;
+use chronik_net_codec::{ApiKey, tags};
+use clap::{ArgGroup, Args};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
+use serde_json::json;
+
+use super::view::View;
+use super::{Failure, Outcome, access, print_outcome, print_progress, table};
+
+/// Timeout of one request, in milliseconds.
+const REQUEST_TIMEOUT_MS: i32 = 20_000;
+
+/// Time for which a request is repeated while the cluster has no active controller.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+
+/// What else the loss of records means for an internal topic.
+const INTERNAL_TOPICS: [(&str, &str); 4] = [
+    ("__consumer_offsets", "groups may resume from earlier offsets, or from where auto.offset.reset says"),
+    ("__transaction_state", "transactional producers must restart, and their open transactions may hang"),
+    (
+        "__share_group_state",
+        "share groups may get records again, or resume where share.auto.offset.reset says",
+    ),
+    ("_schemas", "register the lost schemas again under their old ids, before any new one"),
+];
+
+/// Bring back partitions that have lost the majority of their replicas for good.
+///
+/// Each partition continues from its most complete surviving copy, and gets its other replicas back. Records that only
+/// the lost replicas had are lost. Partitions that can elect a leader are not changed. Exit status: 0 if no selected
+/// partition is left without a leader, or for a dry run; otherwise 1.
+#[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("selection").required(true).multiple(true))]
+pub struct RecoverPartitionsArgs {
+    /// Recover the partitions of this topic. May be repeated.
+    #[arg(long, value_name = "TOPIC", group = "selection")]
+    topic: Vec<String>,
+    /// Recover only these partitions of the topics, separated by commas.
+    #[arg(long, value_name = "PARTITIONS", value_delimiter = ',', requires = "topic")]
+    partition: Vec<i32>,
+    /// Recover the partitions that had replicas on these nodes, whose disks are gone for good. Separate the ids by
+    /// commas.
+    #[arg(long, value_name = "NODES", value_delimiter = ',', group = "selection")]
+    dead_nodes: Vec<i32>,
+    /// Only show what would be recovered, and what may be lost.
+    #[arg(long, conflicts_with = "accept_loss")]
+    dry_run: bool,
+    /// Carry out the recovery, although acknowledged records may be lost.
+    #[arg(long)]
+    accept_loss: bool,
+}
+
+impl RecoverPartitionsArgs {
+    fn request(&self) -> RecoveryRequest {
+        let indexes: Vec<Option<i32>> = if self.partition.is_empty() {
+            vec![None]
+        } else {
+            self.partition.iter().copied().map(Some).collect()
+        };
+        let partitions =
+            self.topic.iter().flat_map(|topic| indexes.iter().map(move |index| (topic.clone(), *index)));
+        RecoveryRequest {
+            partitions: partitions.collect(),
+            dead_nodes: self.dead_nodes.clone(),
+            accepts_loss: self.accept_loss,
+        }
+    }
+}
+
+/// Runs the command.
+#[must_use]
+pub fn run(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64) -> ExitCode {
+    print_outcome(client.json, recover(args, client, timeout_secs))
+}
+
+fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64) -> Result<Outcome, Failure> {
+    let mut client = Client::new(&access::from_args(client)?);
+    let timeout = Duration::from_secs(timeout_secs);
+    let (deadline, mut run, mut error) = (Deadline::after(timeout), RecoveryRun::new(args.request()), None);
+    while let Some(request) = run.next_request().filter(|_| error.is_none()) {
+        match send(&mut client, &request, Deadline::after(timeout.min(RETRY_TIME))) {
+            Ok(results) => run.on_response(results),
+            Err(failure) if run.results.is_empty() => return Err(failure),
+            // What has been given up so far must still be shown.
+            Err(failure) => {
+                error = Some(format!("{failure}; run the command again for the other partitions"))
+            }
+        }
+    }
+    run.results.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    if args.accept_loss && error.is_none() {
+        error =
+            wait_for_leaders(&mut client, &run.results, deadline).err().map(|failure| failure.to_string());
+    }
+    Ok(outcome(args, &run.results, error))
+}
+
+fn send(
+    client: &mut Client,
+    request: &RecoveryRequest,
+    deadline: Deadline,
+) -> Result<Vec<PartitionRecovery>, Failure> {
+    let json = serde_json::to_vec(request).map_err(|error| Failure::Refused(error.to_string()))?;
+    let request = UpdateFeaturesRequest::default()
+        .with_timeout_ms(REQUEST_TIMEOUT_MS)
+        .with_unknown_tagged_field(tags::RECOVERY, json.into());
+    loop {
+        let response: UpdateFeaturesResponse = client.send(ApiKey::UpdateFeatures, &request)?;
+        let reason = error_text(response.error_code, response.error_message.as_ref());
+        return Err(Failure::Refused(match ResponseError::try_from_code(response.error_code) {
+            None => match response
+                .unknown_tagged_fields
+                .get(&tags::RECOVERY)
+                .map(|json| serde_json::from_slice(json))
+            {
+                Some(Ok(results)) => return Ok(results),
+                _ => {
+                    "the cluster runs a version that cannot recover partitions: upgrade its nodes".to_owned()
+                }
+            },
+            Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => continue,
+            Some(error) if error.is_retriable() => format!(
+                "no active controller responds ({reason}); if a majority of all nodes is gone for good, use `cluster \
+                 recover --unsafe`"
+            ),
+            Some(_) => reason,
+        }));
+    }
+}
+
+fn wait_for_leaders(
+    client: &mut Client,
+    results: &[PartitionRecovery],
+    deadline: Deadline,
+) -> Result<(), Failure> {
+    let mut pending: Vec<&PartitionRecovery> =
+        results.iter().filter(|result| result.node.is_some()).collect();
+    if !pending.is_empty() {
+        print_progress(&format!("waiting for the leaders of {} partition(s)", pending.len()));
+    }
+    while let Some(first) = pending.first().map(|result| name(result)) {
+        if !deadline.wait_for_next_poll() {
+            let count = pending.len();
+            return Err(Failure::NotInTime(format!(
+                "{count} partition(s) have no leader yet, including {first}; timed out (--timeout), run the command again"
+            )));
+        }
+        let view = View::read(client)?;
+        pending.retain(|result| {
+            let key = (&result.topic, result.partition);
+            let found = view.partitions.binary_search_by(|one| (&one.topic, one.index).cmp(&key));
+            // The recovered replica is the only target until it leads.
+            found.map(|at| &view.partitions[at]).is_ok_and(|partition| {
+                partition.leader.is_none_or(|leader| !partition.in_sync.contains(&leader))
+                    || partition.is_reassigning() && partition.target().len() < result.replicas.len().min(2)
+            })
+        });
+    }
+    Ok(())
+}
+
+fn name(result: &PartitionRecovery) -> String {
+    format!("{}-{}", result.topic, result.partition)
+}
+
+fn row(result: &PartitionRecovery) -> Vec<String> {
+    let list = |nodes: &[i32]| Vec::from_iter(nodes.iter().map(i32::to_string)).join(",");
+    let (kept, lost) = match result.action {
+        RecoveryAction::KeepCopy => (
+            format!("offsets {}..{}", result.start_offset, result.end_offset),
+            format!("any records from offset {} on", result.end_offset),
+        ),
+        _ => ("nothing".to_owned(), "ALL RECORDS".to_owned()),
+    };
+    vec![
+        name(result),
+        list(result.node.as_slice()),
+        kept,
+        lost,
+        list(&result.abandoned_nodes),
+        list(&result.replicas),
+    ]
+}
+
+fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: Option<String>) -> Outcome {
+    let (recovered, blocked): (Vec<_>, Vec<_>) = results.iter().partition(|result| result.node.is_some());
+    let mut warnings = Vec::new();
+    let mut text = String::new();
+    if !recovered.is_empty() {
+        let header = ["PARTITION", "CONTINUES ON", "KEEPS", "MAY LOSE", "GIVES UP NODES", "NEW REPLICAS"];
+        text = table(&header, &Vec::from_iter(recovered.iter().copied().map(row)));
+        warnings.push(
+            "new records get the offsets of lost ones, so a group that had read further must be reset"
+                .to_owned(),
+        );
+        warnings.push(
+            "a transaction whose marker is lost hangs: find it with `kafka-transactions find-hanging`"
+                .to_owned(),
+        );
+    }
+    let is_recovered = |topic: &str| recovered.iter().any(|result| result.topic == topic);
+    let internal = INTERNAL_TOPICS.iter().filter(|(topic, _)| is_recovered(topic));
+    warnings.extend(internal.map(|(topic, effect)| format!("{topic}: {effect}")));
+    warnings.iter().for_each(|warning| _ = writeln!(text, "warning: {warning}"));
+    for result in &blocked {
+        _ = writeln!(
+            text,
+            "{} cannot be recovered: {}",
+            name(result),
+            result.reason.as_deref().unwrap_or_default()
+        );
+    }
+    let counts = format!("{} partition(s)", recovered.len());
+    let summary = match (&error, args.accept_loss) {
+        (Some(error), _) => format!("the recovery of {counts} has begun, but is not complete: {error}"),
+        _ if results.is_empty() => {
+            "nothing to recover: every selected partition has a leader, or can elect one".to_owned()
+        }
+        _ if recovered.is_empty() => "nothing was changed".to_owned(),
+        (None, true) => {
+            format!("recovered {counts}; `cluster health` shows when they have all their replicas again")
+        }
+        (None, false) => {
+            format!("nothing was changed; to recover {counts}, run the command with --accept-loss")
+        }
+    };
+    _ = writeln!(text, "{summary}");
+    let is_done = blocked.is_empty() && (args.accept_loss || results.is_empty());
+    let is_ok = error.is_none() && (args.dry_run || is_done);
+    let mut json = json!({
+        "dry_run": !args.accept_loss,
+        "recovered": if args.accept_loss { recovered.len() } else { 0 },
+        "blocked": blocked.len(),
+        "partitions": results,
+        "warnings": warnings,
+    });
+    if !is_ok {
+        json["error"] = summary.into();
+    }
+    Outcome::new(text, json, is_ok)
+}

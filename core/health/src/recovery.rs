@@ -1,0 +1,97 @@
+//! The request that recovers partitions without a majority, and its result (core/docs/gone-for-good.md). Pure and
+//! internal. The controller decides, and `cluster recover-partitions` and ElectLeaders are its clients.
+
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of partitions that one request changes, which keeps its batch of the metadata log small.
+pub const RECOVERIES_PER_REQUEST_MAX: usize = 500;
+
+/// Selects the partitions to recover.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecoveryRequest {
+    /// Topics, each with one partition or with all. If there are none, every partition is selected.
+    pub partitions: Vec<(String, Option<i32>)>,
+    /// The nodes whose disks are gone for good. If there are any, only partitions with a replica on one of them are
+    /// selected, and a partition that has a replica on another node that is down waits for that node.
+    pub dead_nodes: Vec<i32>,
+    /// Whether to carry out the recovery. Otherwise nothing is changed.
+    pub accepts_loss: bool,
+}
+
+/// What happens to a partition that has no majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecoveryAction {
+    /// It continues from a surviving copy.
+    KeepCopy,
+    /// It starts again without records, because no copy survives.
+    RestartEmpty,
+    /// It is left as it is, for a reason.
+    Blocked,
+    /// It needs another request, because this one has reached its limit.
+    Deferred,
+}
+
+/// The result for one partition that has no majority.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionRecovery {
+    /// The topic.
+    pub topic: String,
+    /// The partition index.
+    pub partition: i32,
+    /// What happens to it.
+    pub action: RecoveryAction,
+    /// The node on which it continues.
+    pub node: Option<i32>,
+    /// The first offset that is kept.
+    pub start_offset: i64,
+    /// The offset from which records may be lost.
+    pub end_offset: i64,
+    /// The nodes whose copies are given up.
+    pub abandoned_nodes: Vec<i32>,
+    /// The nodes that it is then copied to.
+    pub replicas: Vec<i32>,
+    /// Why it is blocked.
+    pub reason: Option<String>,
+}
+
+/// One recovery, which takes several requests if it has many partitions.
+#[derive(Debug)]
+pub struct RecoveryRun {
+    first: Option<RecoveryRequest>,
+    dead_nodes: Vec<i32>,
+    deferred: Vec<(String, Option<i32>)>,
+    /// The results so far. A selected partition without one needs no recovery.
+    pub results: Vec<PartitionRecovery>,
+}
+
+impl RecoveryRun {
+    /// Begins a recovery.
+    #[must_use]
+    pub fn new(request: RecoveryRequest) -> Self {
+        let dead_nodes = request.dead_nodes.clone();
+        Self { first: Some(request), dead_nodes, deferred: Vec::new(), results: Vec::new() }
+    }
+
+    /// Returns the next request to send, if one is needed.
+    pub fn next_request(&mut self) -> Option<RecoveryRequest> {
+        self.first.take().or_else(|| {
+            let partitions =
+                self.deferred.split_off(self.deferred.len().saturating_sub(RECOVERIES_PER_REQUEST_MAX));
+            let request =
+                RecoveryRequest { partitions, dead_nodes: self.dead_nodes.clone(), accepts_loss: true };
+            (!request.partitions.is_empty()).then_some(request)
+        })
+    }
+
+    /// Records the response to the last request.
+    pub fn on_response(&mut self, results: Vec<PartitionRecovery>) {
+        for result in results {
+            match result.action {
+                RecoveryAction::Deferred => self.deferred.push((result.topic, Some(result.partition))),
+                _ => self.results.push(result),
+            }
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! Plans the recovery of partitions that have lost their majority, and finds the partitions that still need a data
+//! directory which an empty one wants to replace (core/docs/safety.md, rules 8 and 27). All items are internal.
+//!
+//! ```text
+//! request ─▶ survey of the replicas ─▶ mark, and one new replica as the target ─▶ it takes over the chosen log and leads
+//!         ─▶ it reports the reassignment as complete ─▶ the other replicas are added ─▶ the mark is cleared
+//! ```
+//! Invariant: until the new replica leads, the earlier ones keep their files, so another of them can be chosen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_core_health::recovery::{
+    PartitionRecovery, RECOVERIES_PER_REQUEST_MAX, RecoveryAction, RecoveryRequest,
+};
+use chronik_wal_format::types::{NodeId, RaftGroupId, Term};
+
+use super::reassign::{replica_count, with_peer_ids};
+use super::{Controller, Plan};
+use crate::balancer::PartitionKey;
+use crate::command::{Command, Replica, RequestId};
+use crate::membership::selection::{Evidence, Selection, select};
+use crate::membership::{Recovery, ReplicaReport, ReplicaReports, ReplicaStatus, is_replaced};
+use crate::snapshot::{Snapshot, TopicView};
+use crate::state::{MetadataState, Partition, Topic};
+use crate::store::StoreChange;
+
+/// Distance from the highest known term. The lost replicas may have held elections that no survivor has seen.
+const TERM_INCREASE: u64 = 1_000;
+
+/// The distance if no term of the partition is known at all.
+const BLIND_TERM_INCREASE: u64 = 100_000;
+
+/// A partition that a request selects.
+struct Selected<'a> {
+    topic: &'a Topic,
+    key: PartitionKey,
+    partition: &'a Partition,
+}
+
+#[doc(hidden)]
+impl Controller {
+    /// Decodes a request, and returns it with the replicas that must describe themselves before it is planned.
+    ///
+    /// # Errors
+    /// If the request is malformed, or names something that does not exist or a dead node that is up.
+    pub fn prepare_recovery(
+        &self,
+        json: &[u8],
+        live_nodes: &BTreeSet<NodeId>,
+    ) -> Result<(RecoveryRequest, Vec<(RaftGroupId, NodeId)>), String> {
+        let request: RecoveryRequest = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        let state = &self.speculative;
+        for node in BTreeSet::from_iter(request.dead_nodes.iter().copied().map(NodeId)) {
+            if live_nodes.contains(&node) && !state.has_replaced_directory(node) {
+                return Err(format!("node {node} is up with its data, so it cannot be named as dead"));
+            }
+            let is_known = state.brokers().contains_key(&node)
+                || state.unregistered_brokers.iter().any(|broker| broker.node == node)
+                || replica_count(state, node) > 0;
+            if !is_known {
+                return Err(format!("the cluster has no node {node}; `cluster status` lists the nodes"));
+            }
+        }
+        for (name, index) in &request.partitions {
+            let topic = state.topic(name).ok_or_else(|| format!("topic '{name}' does not exist"))?;
+            if let Some(index) = index.filter(|index| state.partition(&topic.id, *index).is_none()) {
+                return Err(format!("topic '{name}' has no partition {index}"));
+            }
+        }
+        let mut replicas = Vec::new();
+        for Selected { partition, .. } in selected(state, &request) {
+            replicas.extend(
+                holders(state, partition).intersection(live_nodes).map(|node| (partition.group, *node)),
+            );
+        }
+        Ok((request, replicas))
+    }
+
+    /// Plans a recovery. The response is a JSON list of the selected partitions that have no majority. `generation` is
+    /// the next generation in the object store.
+    ///
+    /// # Panics
+    /// If a planned command conflicts with the state.
+    pub fn plan_recovery(
+        &mut self,
+        request: &RecoveryRequest,
+        (reports, live_nodes): (&ReplicaReports, &BTreeSet<NodeId>),
+        snapshot: &Snapshot,
+        (id, generation): (RequestId, u64),
+    ) -> Plan<Vec<u8>> {
+        let (before, dead_nodes) =
+            (self.speculative.clone(), request.dead_nodes.iter().copied().map(NodeId).collect());
+        let mut substitutes = Substitutes::new(&before, live_nodes, &self.hints.full_nodes);
+        let (mut state, mut commands, mut results, mut recovered_count) =
+            (before.clone(), Vec::new(), Vec::new(), 0);
+        for one in selected(&before, request) {
+            let earlier = before.recovery(one.key);
+            let evidence = Evidence {
+                partition: one.partition,
+                holders: holders(&before, one.partition),
+                live_nodes,
+                dead_nodes: &dead_nodes,
+                reports,
+                awaited: earlier.as_ref().filter(|recovery| !recovery.is_refilling),
+            };
+            let Some((mut result, source)) = decide(&one, &evidence, snapshot, &mut substitutes) else {
+                continue;
+            };
+            match result.node.map(NodeId).filter(|_| request.accepts_loss) {
+                Some(_) if recovered_count == RECOVERIES_PER_REQUEST_MAX => {
+                    result.action = RecoveryAction::Deferred
+                }
+                Some(node) => {
+                    recovered_count += 1;
+                    let nodes = result.replicas.iter().copied().map(NodeId).collect();
+                    let term = recovery_term(&one, &evidence, snapshot);
+                    let mut begin =
+                        state.begin_recovery(one.key, (node, source.map(|one| one.peer)), term, nodes);
+                    begin.extend(state.announce_loss(&one.topic.name));
+                    assert!(
+                        state.apply_batch(&begin).iter().all(Result::is_ok),
+                        "planned a conflicting recovery"
+                    );
+                    commands.extend(begin);
+                }
+                None => {}
+            }
+            results.push(result);
+        }
+        if !commands.is_empty() && state.store_generation() > 0 {
+            // A restore then ignores the objects that hold the lost offsets (rule 37).
+            commands.push(Command::ChangeStore { change: StoreChange::generation_began(generation) });
+        }
+        let response = serde_json::to_vec(&results).expect("the results are plain data");
+        self.finish_request(commands, response, Vec::new(), Some(id))
+    }
+
+    /// Advances the recoveries whose topics were deleted, or whose reassignments an older controller has completed.
+    pub fn plan_recovery_steps(&mut self) -> Plan<()> {
+        let (mut state, mut commands) = (self.speculative.clone(), Vec::new());
+        for (key, recovery) in self.speculative.recoveries() {
+            let steps = next_steps(&state, key, recovery);
+            state.apply_batch(&steps);
+            commands.extend(steps);
+        }
+        self.finish(commands, (), Vec::new())
+    }
+
+    /// Returns the next commands of a partition's recovery, if it has one, for the batch that has its `completion`.
+    pub(super) fn recovery_steps_after(&self, key: PartitionKey, completion: &Command) -> Vec<Command> {
+        let Some(recovery) = self.speculative.recovery(key) else { return Vec::new() };
+        let mut state = self.speculative.clone();
+        state.apply(completion).map_or(Vec::new(), |_| next_steps(&state, key, recovery))
+    }
+
+    /// Returns the partitions of which a node's registered directory may have a copy, each with its Raft group.
+    #[must_use]
+    pub fn partitions_of_directory(&self, node: NodeId) -> Vec<(PartitionKey, RaftGroupId)> {
+        let (state, all) = (&self.speculative, RecoveryRequest::default());
+        let is_held = |one: &Selected<'_>| {
+            one.partition.replicas.iter().any(|replica| replica.node == node && !state.is_lost(*replica))
+        };
+        selected(state, &all).into_iter().filter(is_held).map(|one| (one.key, one.partition.group)).collect()
+    }
+}
+
+/// Returns the partitions that a request selects, each once.
+fn selected<'a>(state: &'a MetadataState, request: &RecoveryRequest) -> Vec<Selected<'a>> {
+    let named: BTreeSet<(&str, Option<i32>)> =
+        request.partitions.iter().map(|(name, index)| (&**name, *index)).collect();
+    let dead_nodes: BTreeSet<i32> = request.dead_nodes.iter().copied().collect();
+    let of_topic = |topic: &'a Arc<Topic>| {
+        let partitions = (0..).zip(&topic.partitions);
+        partitions.map(|(index, partition)| Selected { topic, key: PartitionKey(topic.id, index), partition })
+    };
+    let is_selected = |one: &Selected<'_>| {
+        let is_named =
+            [None, Some(one.key.1)].iter().any(|index| named.contains(&(&*one.topic.name, *index)));
+        let has_dead_node = one.partition.replicas.iter().any(|replica| dead_nodes.contains(&replica.node.0));
+        (named.is_empty() || is_named) && (dead_nodes.is_empty() || has_dead_node)
+    };
+    state.topics().values().flat_map(of_topic).filter(is_selected).collect()
+}
+
+/// Returns the nodes whose registered directories may have a copy of a partition.
+fn holders(state: &MetadataState, partition: &Partition) -> BTreeSet<NodeId> {
+    let is_kept =
+        |replica: &&Replica| !is_replaced(**replica, &partition.replicas) && !state.is_lost(**replica);
+    partition.replicas.iter().filter(is_kept).map(|replica| replica.node).collect()
+}
+
+/// Returns what happens to a partition, and the replica that it continues from. Returns `None` if it needs no recovery.
+fn decide<'a>(
+    one: &Selected<'_>,
+    evidence: &Evidence<'a>,
+    snapshot: &Snapshot,
+    substitutes: &mut Substitutes<'_>,
+) -> Option<(PartitionRecovery, Option<&'a ReplicaReport>)> {
+    let is_intact = |node: &NodeId| {
+        let status = evidence.reports.get(&(one.partition.group, *node));
+        matches!(status, Some(ReplicaStatus::Intact(report)) if report.last_entry.1.0 > 0)
+    };
+    let nodes: BTreeSet<NodeId> = one.partition.replicas.iter().map(|replica| replica.node).collect();
+    let mut result = PartitionRecovery {
+        topic: one.topic.name.to_string(),
+        partition: one.key.1,
+        action: RecoveryAction::Blocked,
+        node: None,
+        start_offset: 0,
+        end_offset: 0,
+        abandoned_nodes: Vec::new(),
+        replicas: Vec::new(),
+        reason: None,
+    };
+    let is_in_store = snapshot.topic_by_id(&one.key.0).is_some_and(|view| has_objects(snapshot, view));
+    let (action, source) = match select(evidence) {
+        Selection::NotNeeded => return None,
+        Selection::Blocked(reason) => {
+            return Some((PartitionRecovery { reason: Some(reason), ..result }, None));
+        }
+        // An empty log would reuse the offsets of the objects, and its retention would delete them (rule 37).
+        Selection::NoCopy(_) if is_in_store => {
+            let reason = "only the object store has its records: copy them into a new cluster with `cluster restore`, \
+                          and delete the topic here";
+            return Some((PartitionRecovery { reason: Some(reason.to_owned()), ..result }, None));
+        }
+        Selection::NoCopy(empty) => (RecoveryAction::RestartEmpty, empty),
+        Selection::Copy(node, report) => (RecoveryAction::KeepCopy, Some((node, report))),
+    };
+    let target = || one.partition.target().iter().map(|replica| replica.node).collect();
+    let wanted: Vec<NodeId> = evidence.awaited.map_or_else(target, |earlier| earlier.nodes.clone());
+    let replicas = substitutes.replace_missing(&wanted, source.map(|(node, _)| node));
+    let first_live = || replicas.iter().copied().find(|node| evidence.live_nodes.contains(node));
+    let Some(node) = source.map(|(node, _)| node).or_else(first_live) else {
+        let reason = "no node can take the partition: every node that is up is drained or has a full disk";
+        return Some((PartitionRecovery { reason: Some(reason.to_owned()), ..result }, None));
+    };
+    if let Some((_, report)) = source {
+        (result.start_offset, result.end_offset) = (report.start_offset.0, report.end_offset.0);
+    }
+    (result.action, result.node) = (action, Some(node.0));
+    result.abandoned_nodes = nodes.iter().filter(|node| !is_intact(node)).map(|node| node.0).collect();
+    result.replicas =
+        if replicas.is_empty() { vec![node.0] } else { replicas.iter().map(|node| node.0).collect() };
+    Some((result, source.map(|(_, report)| report)))
+}
+
+/// Returns whether the object store may have records of a topic.
+fn has_objects(snapshot: &Snapshot, topic: &TopicView) -> bool {
+    let is_backed_up = snapshot.tiering_level > 0 && topic.config.cleanup_compact && !topic.is_internal();
+    topic.config.tiering.is_enabled || is_backed_up || snapshot.store.restored.contains_key(&topic.id)
+}
+
+/// Returns a term above that of every earlier leader, so that consumers can detect the truncation, and partitions accept
+/// the markers of a recovered transaction coordinator.
+fn recovery_term(one: &Selected<'_>, evidence: &Evidence<'_>, snapshot: &Snapshot) -> Term {
+    let reported = evidence.holders.iter().filter_map(|node| {
+        match evidence.reports.get(&(one.partition.group, *node))? {
+            ReplicaStatus::Intact(report) => Some(report.term.0),
+            ReplicaStatus::Absent | ReplicaStatus::Corrupt => None,
+        }
+    });
+    let announced = snapshot.partition(&one.key.0, one.key.1).and_then(|view| view.leader);
+    let announced = announced.map(|leader| u64::from(leader.epoch.0.unsigned_abs()));
+    let known = reported.chain(announced).chain(one.partition.leader.map(|(term, _)| term.0)).max();
+    Term(known.filter(|term| *term > 0).map_or(BLIND_TERM_INCREASE, |term| term + TERM_INCREASE))
+}
+
+fn next_steps(state: &MetadataState, key: PartitionKey, recovery: Recovery) -> Vec<Command> {
+    let Some(partition) = state.partition(&key.0, key.1) else { return vec![recovery.command(key, false)] };
+    if partition.is_reassigning() {
+        return Vec::new();
+    }
+    let nodes: Vec<NodeId> =
+        recovery.nodes.iter().copied().filter(|node| state.brokers().contains_key(node)).collect();
+    let replicas = with_peer_ids(&nodes, partition, state);
+    if recovery.is_refilling || replicas.is_empty() || replicas == *partition.replicas {
+        return vec![recovery.command(key, false)];
+    }
+    let refilling = Recovery { is_refilling: true, ..recovery }.command(key, true);
+    vec![refilling, Command::PlaceReplicas { id: key.0, partition: key.1, replicas }]
+}
+
+/// Chooses nodes for the replicas whose own nodes are not up.
+struct Substitutes<'a> {
+    state: &'a MetadataState,
+    live_nodes: &'a BTreeSet<NodeId>,
+    /// The number of replicas on each node that may get more.
+    replica_counts: BTreeMap<NodeId, usize>,
+}
+
+impl<'a> Substitutes<'a> {
+    fn new(
+        state: &'a MetadataState,
+        live_nodes: &'a BTreeSet<NodeId>,
+        full_nodes: &BTreeSet<NodeId>,
+    ) -> Self {
+        let eligible =
+            live_nodes.iter().filter(|node| !state.draining().contains(node) && !full_nodes.contains(node));
+        let mut replica_counts: BTreeMap<NodeId, usize> = eligible.map(|node| (*node, 0)).collect();
+        let partitions = state.topics().values().flat_map(|topic| &topic.partitions);
+        for replica in partitions.flat_map(|partition| &*partition.replicas) {
+            replica_counts.entry(replica.node).and_modify(|count| *count += 1);
+        }
+        Self { state, live_nodes, replica_counts }
+    }
+
+    /// Prefers the node of the surviving copy, then a new rack, then few replicas. A registered node for which there is
+    /// no substitute keeps its place, so that the replication factor stays.
+    fn replace_missing(&mut self, wanted: &[NodeId], survivor: Option<NodeId>) -> Vec<NodeId> {
+        let brokers = self.state.brokers();
+        let rack = |node: &NodeId| brokers.get(node).and_then(|broker| broker.rack.as_deref());
+        let mut nodes = wanted.to_vec();
+        for position in (0..wanted.len()).filter(|position| !self.live_nodes.contains(&wanted[*position])) {
+            let has_rack = |node: &NodeId| {
+                nodes.iter().any(|other| self.live_nodes.contains(other) && rack(other) == rack(node))
+            };
+            let unused = self.replica_counts.iter().filter(|(node, _)| !nodes.contains(node));
+            let best = unused.min_by_key(|(node, count)| (Some(**node) != survivor, has_rack(node), **count));
+            if let Some(node) = best.map(|(node, _)| *node) {
+                nodes[position] = node;
+                self.replica_counts.entry(node).and_modify(|count| *count += 1);
+            }
+        }
+        nodes.retain(|node| brokers.contains_key(node));
+        nodes
+    }
+}

@@ -1,0 +1,199 @@
+//! The marks of new data directories and of recoveries. Pure.
+//!
+//! They are stored as features, which every version can read and preserves:
+//!
+//! ```text
+//! directory.NODE.DIRECTORY_ID.FIRST_PEER                    level 1
+//! recovery.TOPIC_ID.PARTITION.SOURCE.PEER.TERM.NODE,NODE,…  level 1, then 2 while refilling; SOURCE is 0 for none
+//! recovery.share_group_state                                level 1, once a partition of that topic has been recovered
+//! ```
+//! Invariant: a node has at most one mark, and so has a partition.
+
+use std::collections::BTreeMap;
+
+use chronik_wal_format::types::{NodeId, PeerId, Term};
+use uuid::Uuid;
+
+use crate::balancer::PartitionKey;
+use crate::command::{Command, Replica};
+use crate::names::{SCHEMAS, SHARE_STATE};
+use crate::state::{Broker, MetadataState};
+
+const DIRECTORY: &str = "directory.";
+const RECOVERY: &str = "recovery.";
+const SHARE_STATE_RECOVERED: &str = "recovery.share_group_state";
+
+/// Returns whether a feature is one of these marks, and so affects no config.
+#[must_use]
+pub fn is_mark(feature: &str) -> bool {
+    feature.starts_with(DIRECTORY) || feature.starts_with(RECOVERY)
+}
+
+/// A data directory whose node had replicas before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct DirectoryMark {
+    directory: Uuid,
+    first_peer: PeerId,
+}
+
+/// The recovery of a partition that has lost its majority (core/docs/safety.md, rule 27).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recovery {
+    /// The replica whose log is kept. Without one, the partition starts empty.
+    pub source: Option<PeerId>,
+    /// The id under which it continues as the only voter.
+    pub peer: PeerId,
+    /// Its term, which is far above those of the earlier members.
+    pub term: Term,
+    /// The nodes that get replicas once it leads.
+    pub nodes: Vec<NodeId>,
+    /// Whether it leads, and those replicas are being added.
+    pub is_refilling: bool,
+}
+
+impl Recovery {
+    /// Returns the command that sets or clears the mark.
+    pub(crate) fn command(&self, PartitionKey(topic, partition): PartitionKey, is_set: bool) -> Command {
+        let Self { source, peer, term, nodes, is_refilling } = self;
+        let (source, nodes) =
+            (source.unwrap_or_default(), Vec::from_iter(nodes.iter().map(NodeId::to_string)));
+        Command::SetFeature {
+            name: format!("{RECOVERY}{topic}.{partition}.{source}.{peer}.{term}.{}", nodes.join(",")),
+            level: if is_set { 1 + i16::from(*is_refilling) } else { 0 },
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Marks {
+    pub(super) directories: BTreeMap<NodeId, DirectoryMark>,
+    pub(super) recoveries: BTreeMap<PartitionKey, Recovery>,
+    pub(super) may_lack_share_state: bool,
+}
+
+impl Marks {
+    pub(super) fn of(state: &MetadataState) -> Self {
+        let mut marks = Self::default();
+        state.features.iter().for_each(|(feature, level)| marks.update(feature, *level));
+        marks
+    }
+
+    /// Records the new level of a feature. A mark is cleared before its successor is set.
+    pub(super) fn update(&mut self, feature: &str, level: i16) {
+        match (parse_directory(feature), parse_recovery(feature, level), level) {
+            (Some((node, _)), _, 0) => _ = self.directories.remove(&node),
+            (Some((node, mark)), ..) => _ = self.directories.insert(node, mark),
+            (_, Some((key, _)), 0) => _ = self.recoveries.remove(&key),
+            (_, Some((key, recovery)), _) => _ = self.recoveries.insert(key, recovery),
+            _ => self.may_lack_share_state |= feature == SHARE_STATE_RECOVERED,
+        }
+    }
+}
+
+fn parse_directory(feature: &str) -> Option<(NodeId, DirectoryMark)> {
+    let mut parts = feature.strip_prefix(DIRECTORY)?.split('.');
+    let (node, directory) = (NodeId(parts.next()?.parse().ok()?), parts.next()?.parse().ok()?);
+    Some((node, DirectoryMark { directory, first_peer: PeerId(parts.next()?.parse().ok()?) }))
+}
+
+fn parse_recovery(feature: &str, level: i16) -> Option<(PartitionKey, Recovery)> {
+    let mut parts = feature.strip_prefix(RECOVERY)?.split('.');
+    let key = PartitionKey(parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    let mut number = || parts.next()?.parse().ok();
+    let (source, peer, term) = (PeerId(number()?), PeerId(number()?), Term(number()?));
+    let nodes = parts.next()?.split(',').map(|node| node.parse().ok().map(NodeId)).collect::<Option<_>>()?;
+    let source = Some(source).filter(|source| source.0 > 0);
+    Some((key, Recovery { source, peer, term, nodes, is_refilling: level > 1 }))
+}
+
+/// A mark counts only for its own directory, because an older controller may have registered another one since.
+pub(super) fn is_lost(replica: Replica, broker: Option<&Broker>, mark: Option<&DirectoryMark>) -> bool {
+    broker.is_none_or(|broker| {
+        mark.is_some_and(|mark| mark.directory == broker.directory && replica.peer < mark.first_peer)
+    })
+}
+
+impl MetadataState {
+    fn features_with_prefix(&self, prefix: String) -> impl Iterator<Item = (&str, i16)> {
+        let from_prefix = self.features.range(prefix.clone()..).map(|(feature, level)| (&**feature, *level));
+        from_prefix.take_while(move |(feature, _)| feature.starts_with(&prefix))
+    }
+
+    fn directory_feature(&self, node: NodeId) -> Option<&str> {
+        self.features_with_prefix(format!("{DIRECTORY}{node}.")).next().map(|(feature, _)| feature)
+    }
+
+    /// Returns whether a node has had replicas in an earlier data directory.
+    pub(crate) fn has_replaced_directory(&self, node: NodeId) -> bool {
+        self.directory_feature(node).is_some()
+    }
+
+    /// Returns whether a replica belongs to a data directory that is no longer registered.
+    pub(crate) fn is_lost(&self, replica: Replica) -> bool {
+        let mark = self.directory_feature(replica.node).and_then(parse_directory).map(|(_, mark)| mark);
+        is_lost(replica, self.brokers.get(&replica.node), mark.as_ref())
+    }
+
+    /// Returns the commands that deny a node's new directory every peer id that has been assigned so far.
+    pub(crate) fn mark_new_directory(&self, node: NodeId, directory: Uuid) -> Vec<Command> {
+        let earlier =
+            self.directory_feature(node).map(|name| Command::SetFeature { name: name.into(), level: 0 });
+        let name = format!("{DIRECTORY}{node}.{directory}.{}", self.next_ids().1);
+        earlier.into_iter().chain([Command::SetFeature { name, level: 1 }]).collect()
+    }
+
+    pub(crate) fn recoveries(&self) -> impl Iterator<Item = (PartitionKey, Recovery)> {
+        self.features_with_prefix(RECOVERY.to_owned())
+            .filter_map(|(feature, level)| parse_recovery(feature, level))
+    }
+
+    pub(crate) fn recovery(&self, PartitionKey(topic, partition): PartitionKey) -> Option<Recovery> {
+        let (feature, level) = self.features_with_prefix(format!("{RECOVERY}{topic}.{partition}.")).next()?;
+        parse_recovery(feature, level).map(|(_, recovery)| recovery)
+    }
+
+    /// Returns whether a partition is being recovered, and its new replica has not reported yet that it leads.
+    pub(crate) fn awaits_recovery(&self, key: PartitionKey) -> bool {
+        self.recovery(key).is_some_and(|recovery| !recovery.is_refilling)
+    }
+
+    /// Returns the command that ends a partition's recovery, if it has one. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn end_recovery(&self, key: PartitionKey) -> Option<Command> {
+        self.recovery(key).map(|recovery| recovery.command(key, false))
+    }
+
+    /// Returns the command that tells the users of an internal topic that it may have lost records. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn announce_loss(&self, topic: &str) -> Option<Command> {
+        match topic {
+            SCHEMAS => Some(crate::registry::recovery_command(self)),
+            SHARE_STATE => Some(Command::SetFeature { name: SHARE_STATE_RECOVERED.to_owned(), level: 1 }),
+            _ => None,
+        }
+    }
+
+    /// Returns the commands that begin the recovery of a partition on `node`, from the replica `source`. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn begin_recovery(
+        &self,
+        key: PartitionKey,
+        (node, source): (NodeId, Option<PeerId>),
+        term: Term,
+        nodes: Vec<NodeId>,
+    ) -> Vec<Command> {
+        let (PartitionKey(id, partition), (_, peer)) = (key, self.next_ids());
+        let recorded = self.partition(&id, partition).and_then(|partition| partition.leader);
+        let term = recorded.map_or(term, |(recorded, _)| term.max(Term(recorded.0 + 1)));
+        let commands = [
+            Recovery { source, peer, term, nodes, is_refilling: false }.command(key, true),
+            Command::PlaceReplicas { id, partition, replicas: vec![Replica { node, peer }] },
+            // This makes every node ignore the earlier leaders, and stores the term for a later recovery.
+            Command::RecordLeader { id, partition, term, leader: node, in_sync: Vec::new() },
+        ];
+        self.end_recovery(key).into_iter().chain(commands).collect()
+    }
+}

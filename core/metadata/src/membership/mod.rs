@@ -1,0 +1,141 @@
+//! Which replicas are lost, which partitions have no majority, and how they are recovered. Pure and internal.
+//!
+//! - `marks.rs`: what the metadata stores
+//! - `reports.rs`: what replicas tell the controller and each other
+//! - `selection.rs`: the copy from which a partition continues
+//!
+//! Invariant (core/docs/safety.md, rule 8): peer ids only increase, so the first id that was free when a data directory
+//! was registered separates its replicas from those of the node's earlier directories.
+
+mod marks;
+mod reports;
+pub(crate) mod selection;
+
+use std::sync::Arc;
+
+use chronik_wal_format::types::{NodeId, PeerId};
+
+use self::marks::Marks;
+pub use self::marks::{Recovery, is_mark};
+pub use self::reports::{ReplicaMessage, ReplicaReport, ReplicaReports, ReplicaStatus};
+use crate::balancer::PartitionKey;
+use crate::command::Replica;
+use crate::snapshot::{PartitionView, Snapshot};
+use crate::state::MetadataState;
+
+/// What a metadata snapshot has about lost replicas and recoveries.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MembershipView {
+    marks: Arc<Marks>,
+    /// Whether this node also fences nodes that the others can reach.
+    pub(crate) has_partial_network: bool,
+}
+
+impl MembershipView {
+    pub(crate) fn update(&mut self, feature: &str, level: i16) {
+        Arc::make_mut(&mut self.marks).update(feature, level);
+    }
+
+    /// Keeps the pointer if the marks are unchanged, because a shard visits all its partitions for a new one.
+    pub(crate) fn with_marks_of(&self, state: &MetadataState) -> Self {
+        let marks = Marks::of(state);
+        if marks == *self.marks { self.clone() } else { Self { marks: marks.into(), ..*self } }
+    }
+}
+
+/// Returns whether a replica's node has a newer one among `replicas`, which has replaced it.
+pub(crate) fn is_replaced(replica: Replica, replicas: &[Replica]) -> bool {
+    replicas.iter().any(|other| other.node == replica.node && other.peer > replica.peer)
+}
+
+#[doc(hidden)]
+impl Snapshot {
+    fn membership_marks(&self) -> &Arc<Marks> {
+        &self.balancer.membership.marks
+    }
+
+    /// Returns whether a replica belongs to a data directory that is no longer registered.
+    #[must_use]
+    pub fn is_lost(&self, replica: Replica) -> bool {
+        let mark = self.membership_marks().directories.get(&replica.node);
+        marks::is_lost(replica, self.brokers.get(&replica.node), mark)
+    }
+
+    /// Returns whether [`Self::is_excluded`] may give other results than in an `earlier` snapshot.
+    #[must_use]
+    pub fn has_new_exclusions(&self, earlier: &Self) -> bool {
+        !Arc::ptr_eq(self.membership_marks(), earlier.membership_marks())
+            || earlier.brokers.keys().any(|node| !self.brokers.contains_key(node))
+    }
+
+    /// Returns whether nothing may be exchanged with one of a partition's replicas, because it is lost, or because the
+    /// partition is about to continue without it.
+    #[must_use]
+    pub fn is_excluded(&self, key: PartitionKey, replica: Replica) -> bool {
+        self.is_lost(replica)
+            || self.awaited_recovery(key).is_some_and(|recovery| replica.peer < recovery.peer)
+    }
+
+    /// Returns whether a recovery may have lost the state that a share group's coordinator has once created.
+    #[must_use]
+    pub fn may_lack_share_state(&self) -> bool {
+        self.membership_marks().may_lack_share_state
+    }
+
+    /// Returns the recoveries in progress.
+    pub fn recoveries(&self) -> impl Iterator<Item = (PartitionKey, &Recovery)> {
+        self.membership_marks().recoveries.iter().map(|(key, recovery)| (*key, recovery))
+    }
+
+    /// Returns whether any recovery is in progress.
+    #[inline]
+    #[must_use]
+    pub fn has_recoveries(&self) -> bool {
+        !self.membership_marks().recoveries.is_empty()
+    }
+
+    /// Returns a partition's recovery, until the partition has all its replicas again.
+    #[must_use]
+    pub fn recovery(&self, key: PartitionKey) -> Option<&Recovery> {
+        self.membership_marks().recoveries.get(&key)
+    }
+
+    /// Returns a partition's recovery, until the recovered replica has reported that it leads.
+    #[must_use]
+    pub fn awaited_recovery(&self, key: PartitionKey) -> Option<&Recovery> {
+        self.recovery(key).filter(|recovery| !recovery.is_refilling)
+    }
+
+    /// Returns the lowest peer id whose messages can still matter to a partition. After a recovery, that shuts out every
+    /// earlier member, whatever its term.
+    #[must_use]
+    pub fn oldest_peer(&self, key: PartitionKey, view: &PartitionView) -> PeerId {
+        let members = view.replicas.iter().chain(&*view.base).map(|replica| replica.peer);
+        self.awaited_recovery(key).map(|recovery| recovery.peer).or_else(|| members.min()).unwrap_or_default()
+    }
+
+    /// Returns whether so many of a partition's replicas are down or lost that it cannot have a leader. During a
+    /// reassignment, the voters are not known exactly, and this is true only if no likely set of them has a majority.
+    #[must_use]
+    pub fn lacks_majority(&self, view: &PartitionView) -> bool {
+        let is_gone = |replica: Replica| self.is_lost(replica) || is_replaced(replica, &view.replicas);
+        let is_down =
+            |node: NodeId| !self.balancer.membership.has_partial_network && self.fenced.contains(&node);
+        let is_up = |replica: &&Replica| !is_gone(**replica) && !is_down(replica.node);
+        if !view.is_reassigning() {
+            return 2 * view.replicas.iter().filter(is_up).count() <= view.replicas.len();
+        }
+        // Only voters are in the ISR.
+        let is_promoted = |replica: &&Replica| view.in_sync.contains(&replica.node);
+        let voters = || view.base.iter().chain(view.adding.iter().filter(is_promoted));
+        let up_count = voters().filter(is_up).count();
+        let is_target_promoted =
+            view.adding.iter().all(|one| view.removing.contains(one) || is_promoted(&one));
+        // A leader removes a lost voter at once, and any other when the new ones have their votes.
+        let may_be_removed = |replica: &&Replica| {
+            let is_leaving = view.removing.contains(replica) || !view.replicas.contains(replica);
+            is_leaving && !is_up(replica) && (is_target_promoted || is_gone(**replica) && up_count > 1)
+        };
+        2 * up_count <= voters().filter(|replica| !may_be_removed(replica)).count()
+    }
+}

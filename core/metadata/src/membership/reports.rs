@@ -1,0 +1,97 @@
+//! The messages in which a replica describes itself to the controller and to the other replicas. Pure.
+//!
+//! They travel like the messages of a segment repair, and are told from those by their first byte. JSON follows it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use chronik_wal_format::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Term};
+use serde::{Deserialize, Serialize};
+
+const FIRST_BYTE: u8 = 6;
+
+/// The state of an intact replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    /// The replica.
+    pub peer: PeerId,
+    /// Its current term.
+    pub term: Term,
+    /// The term and the index of its last entry, which order replicas by their completeness.
+    pub last_entry: (Term, RaftIndex),
+    /// Its log start offset.
+    pub start_offset: KafkaOffset,
+    /// Its log end offset.
+    pub end_offset: KafkaOffset,
+    /// The voters of its applied configuration.
+    pub voters: Vec<PeerId>,
+    /// Whether it leads, and has a quorum and all records without the node that the request names.
+    pub leads: bool,
+}
+
+/// What a node has of a partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaStatus {
+    /// No replica.
+    Absent,
+    /// A replica that cannot be used.
+    Corrupt,
+    /// An intact replica.
+    Intact(ReplicaReport),
+}
+
+/// The responses to a survey.
+pub type ReplicaReports = BTreeMap<(RaftGroupId, NodeId), ReplicaStatus>;
+
+/// A message about one replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaMessage {
+    /// The controller requests the status of the receiver's replica.
+    Describe {
+        /// The id of the controller's survey.
+        survey: u64,
+        /// A node whose replica must not be counted on.
+        without: Option<NodeId>,
+    },
+    /// The response, which is addressed to the metadata Raft group.
+    Description {
+        /// The id from the request.
+        survey: u64,
+        /// The partition's Raft group.
+        group: RaftGroupId,
+        /// The replica's status.
+        status: ReplicaStatus,
+    },
+    /// The offsets that the sender has.
+    Offsets {
+        /// The sender.
+        peer: PeerId,
+        /// Its log start offset.
+        start: KafkaOffset,
+        /// Its high watermark.
+        end: KafkaOffset,
+        /// Whether the receiver should send its own offsets.
+        is_request: bool,
+    },
+}
+
+impl ReplicaMessage {
+    /// Encodes the message.
+    ///
+    /// # Panics
+    /// Never: the message is plain data.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut body = vec![FIRST_BYTE];
+        serde_json::to_writer(&mut body, self).expect("the message is plain data");
+        body.into()
+    }
+
+    /// Decodes a message. Returns `None` for any other body.
+    #[must_use]
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        serde_json::from_slice(body.strip_prefix(&[FIRST_BYTE])?).ok()
+    }
+}

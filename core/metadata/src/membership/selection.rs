@@ -1,0 +1,90 @@
+//! Decides whether a partition needs a recovery, and from which copy it continues. Pure.
+//!
+//! Invariant (core/docs/safety.md, rule 27): a partition is recovered only if every replica that is up has described
+//! itself, and those replicas cannot elect a leader.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use chronik_wal_format::types::{NodeId, RaftIndex};
+
+use super::{Recovery, ReplicaReport, ReplicaReports, ReplicaStatus};
+use crate::state::Partition;
+
+/// What is known about a partition's replicas.
+pub(crate) struct Evidence<'a> {
+    pub(crate) partition: &'a Partition,
+    /// The nodes whose registered directories may have a copy.
+    pub(crate) holders: BTreeSet<NodeId>,
+    pub(crate) live_nodes: &'a BTreeSet<NodeId>,
+    pub(crate) dead_nodes: &'a BTreeSet<NodeId>,
+    pub(crate) reports: &'a ReplicaReports,
+    /// An earlier recovery whose replica does not lead yet.
+    pub(crate) awaited: Option<&'a Recovery>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Selection<'a> {
+    NotNeeded,
+    Blocked(String),
+    Copy(NodeId, &'a ReplicaReport),
+    /// No record survives. A node may have an empty replica.
+    NoCopy(Option<(NodeId, &'a ReplicaReport)>),
+}
+
+pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
+    let Evidence { partition, holders, live_nodes, dead_nodes, reports, awaited } = evidence;
+    let (mut intact, mut corrupt, mut silent) = (Vec::new(), None, None);
+    for node in holders.intersection(live_nodes).copied() {
+        match reports.get(&(partition.group, node)) {
+            Some(ReplicaStatus::Intact(report))
+                if partition.replicas.iter().any(|one| one.peer == report.peer) =>
+            {
+                intact.push((node, report))
+            }
+            Some(ReplicaStatus::Absent) => {}
+            Some(ReplicaStatus::Corrupt) => corrupt = Some(node),
+            // The node's metadata is behind if it reports a replica that is no longer assigned.
+            Some(ReplicaStatus::Intact(_)) | None => silent = Some(node),
+        }
+    }
+    let will_lead = match awaited {
+        Some(recovery) => {
+            let is_recovered =
+                |one: &ReplicaReport| one.peer == recovery.peer || Some(one.peer) == recovery.source;
+            intact.iter().any(|(_, report)| is_recovered(report))
+                && partition.target().iter().all(|replica| replica.peer == recovery.peer)
+        }
+        None => intact.iter().any(|(_, candidate)| candidate.leads || can_be_elected(candidate, &intact)),
+    };
+    if will_lead {
+        return Selection::NotNeeded;
+    }
+    if let Some(node) = silent {
+        return Selection::Blocked(format!(
+            "node {node} is up, but has not described its replica: try again, or upgrade that node"
+        ));
+    }
+    let best =
+        intact.iter().copied().max_by_key(|(node, one)| (one.last_entry, Reverse((one.start_offset, *node))));
+    let copy = best.filter(|(_, report)| report.last_entry.1 > RaftIndex(0));
+    let down = holders.difference(live_nodes).find(|node| !dead_nodes.contains(node));
+    match (copy, down, corrupt) {
+        (_, Some(node), _) if copy.is_none() || !dead_nodes.is_empty() => Selection::Blocked(format!(
+            "node {node} is down and has a replica: start it, or name it in --dead-nodes if it is gone for good"
+        )),
+        (Some((node, report)), ..) => Selection::Copy(node, report),
+        (None, _, Some(node)) => Selection::Blocked(format!(
+            "the only copy is on node {node}, and is corrupt: see that node's server log for how to repair it"
+        )),
+        (None, _, None) => Selection::NoCopy(best),
+    }
+}
+
+/// A replica votes only for a candidate whose log is at least as complete as its own.
+fn can_be_elected(candidate: &ReplicaReport, intact: &[(NodeId, &ReplicaReport)]) -> bool {
+    let is_supporter =
+        |one: &ReplicaReport| candidate.voters.contains(&one.peer) && one.last_entry <= candidate.last_entry;
+    let votes = intact.iter().filter(|(_, one)| is_supporter(one)).count();
+    candidate.voters.contains(&candidate.peer) && 2 * votes > candidate.voters.len()
+}

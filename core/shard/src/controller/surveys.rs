@@ -1,0 +1,231 @@
+//! Asks replicas to describe themselves, for the two requests that the metadata alone cannot decide: the recovery of
+//! partitions, and the registration of an empty data directory in place of another (`takeover.rs`).
+//!
+//! Runs on shard 0 of the active controller. Invariants: the number of surveys is bounded, and so is the number of each
+//! one's messages in flight. A survey ends when all replicas have responded, or when none has for a while.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core_health::recovery::RecoveryRequest;
+use chronik_core_metadata::command::RequestId;
+use chronik_core_metadata::controller::Plan;
+use chronik_core_metadata::membership::{ReplicaMessage, ReplicaReports, ReplicaStatus};
+use chronik_core_metadata::state::Broker;
+use chronik_net_codec::messages::UpdateFeaturesResponse;
+use chronik_net_codec::peer_protocol::RECOVERY_FROM;
+use chronik_net_codec::tags;
+use chronik_wal::tiered::History;
+use chronik_wal::types::{NodeId, RaftGroupId};
+use kafka_protocol::ResponseError;
+
+use super::requests::tagged_reply;
+use super::{ControllerHost, ControllerReply, PlanRequester};
+use crate::context::ShardContext;
+use crate::message::PeerMessage;
+
+/// Maximum number of concurrent surveys. Each node that waits to register has one at most.
+const SURVEYS_MAX: usize = 128;
+
+/// Maximum number of unanswered requests per survey and node, so that they do not crowd out Raft's messages.
+const IN_FLIGHT_MAX: usize = 128;
+
+/// Time without a response after which a survey ends with what it has.
+const SILENCE_MS: u64 = 1_500;
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Purpose {
+    Recovery(RecoveryRequest),
+    Takeover(NodeId, Box<Broker>),
+}
+
+/// A request that is planned when its survey ends.
+#[derive(Debug)]
+pub(super) struct SurveyedRequest {
+    pub(super) requester: PlanRequester,
+    pub(super) id: RequestId,
+    pub(super) deadline_ms: u64,
+    pub(super) purpose: Purpose,
+}
+
+#[derive(Debug)]
+pub(super) struct Survey {
+    request: SurveyedRequest,
+    unsent: BTreeMap<NodeId, Vec<RaftGroupId>>,
+    awaited: BTreeSet<(RaftGroupId, NodeId)>,
+    reports: ReplicaReports,
+    progress_at_ms: u64,
+}
+
+impl Survey {
+    fn send(&mut self, context: &mut ShardContext, survey: u64, node: NodeId, count: usize) {
+        let Some(unsent) = self.unsent.get_mut(&node) else { return };
+        let without = match self.request.purpose {
+            Purpose::Recovery(_) => None,
+            Purpose::Takeover(node, _) => Some(node),
+        };
+        for group in unsent.drain(unsent.len().saturating_sub(count)..) {
+            self.awaited.insert((group, node));
+            let body = ReplicaMessage::Describe { survey, without }.encode();
+            context.send_to_node(node, PeerMessage::Repair { group, body });
+        }
+    }
+}
+
+impl ControllerHost {
+    /// Returns the nodes that are up with their registered data directories.
+    pub(super) fn live_nodes(&self, context: &ShardContext) -> BTreeSet<NodeId> {
+        let is_connected =
+            |node: &NodeId| context.nodes_up.contains(node) && !self.leaders.is_empty_node(*node);
+        let is_live = |node: &NodeId| {
+            *node == context.node || is_connected(node) && !self.builder.current().fenced.contains(node)
+        };
+        self.state.brokers().keys().copied().filter(is_live).collect()
+    }
+
+    pub(super) fn has_survey_for(&self, requester: PlanRequester) -> bool {
+        self.surveys.values().any(|survey| survey.request.requester == requester)
+    }
+
+    /// Begins a recovery, whose request is `json`.
+    pub(super) fn begin_recovery(
+        &mut self,
+        context: &mut ShardContext,
+        (requester, id): (PlanRequester, RequestId),
+        json: &[u8],
+        timeout_ms: u32,
+    ) {
+        let Some(controller) = &self.controller else { return };
+        let live_nodes = self.live_nodes(context);
+        let prepared =
+            match live_nodes.iter().find(|node| context.has_protocol_version_below(**node, RECOVERY_FROM)) {
+                Some(node) => Err(format!(
+                    "node {node} runs an older version, which cannot recover partitions: upgrade it"
+                )),
+                None => controller.prepare_recovery(json, &live_nodes),
+            };
+        match prepared {
+            Ok((request, replicas)) => {
+                let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
+                let purpose = Purpose::Recovery(request);
+                self.begin_survey(context, SurveyedRequest { requester, id, deadline_ms, purpose }, replicas);
+            }
+            Err(reason) => {
+                self.reply_without_change(context, requester, tagged_reply(Err(reason)), timeout_ms)
+            }
+        }
+    }
+
+    pub(super) fn begin_survey(
+        &mut self,
+        context: &mut ShardContext,
+        request: SurveyedRequest,
+        replicas: Vec<(RaftGroupId, NodeId)>,
+    ) {
+        // A registration may time out and be repeated while the survey of a large node is running.
+        let is_same_takeover = |survey: &&mut Survey| {
+            matches!(request.purpose, Purpose::Takeover(..)) && survey.request.purpose == request.purpose
+        };
+        if let Some(survey) = self.surveys.values_mut().find(is_same_takeover) {
+            survey.request = request;
+            return;
+        }
+        if self.surveys.len() >= SURVEYS_MAX {
+            return self.retry_with_next_leader(context, request.requester);
+        }
+        let mut unsent = BTreeMap::<NodeId, Vec<RaftGroupId>>::new();
+        replicas.into_iter().for_each(|(group, node)| unsent.entry(node).or_default().push(group));
+        let (id, nodes) = (self.forwards.new_query_id(), Vec::from_iter(unsent.keys().copied()));
+        let (awaited, reports) = Default::default();
+        let mut survey = Survey { request, unsent, awaited, reports, progress_at_ms: context.now.mono_ms };
+        nodes.into_iter().for_each(|node| survey.send(context, id, node, IN_FLIGHT_MAX));
+        if survey.awaited.is_empty() {
+            return self.end_survey(context, survey);
+        }
+        self.surveys.insert(id, survey);
+        self.schedule_periodic_tasks(context, SILENCE_MS);
+    }
+
+    /// Handles the response of one replica.
+    pub(crate) fn on_description(
+        &mut self,
+        context: &mut ShardContext,
+        id: u64,
+        replica: (RaftGroupId, NodeId),
+        status: ReplicaStatus,
+    ) {
+        let Some(survey) = self.surveys.get_mut(&id).filter(|survey| survey.awaited.contains(&replica))
+        else {
+            return;
+        };
+        survey.awaited.remove(&replica);
+        survey.reports.insert(replica, status);
+        survey.progress_at_ms = context.now.mono_ms;
+        survey.send(context, id, replica.1, 1);
+        if survey.awaited.is_empty()
+            && let Some(survey) = self.surveys.remove(&id)
+        {
+            self.end_survey(context, survey);
+        }
+    }
+
+    /// Ends the surveys that make no progress, and all of them once this node is no longer the active controller.
+    pub(super) fn expire_surveys(&mut self, context: &mut ShardContext) {
+        let silence_ms = context.limits.timing.scaled(SILENCE_MS);
+        for (id, survey) in std::mem::take(&mut self.surveys) {
+            if !self.is_active_controller() || survey.progress_at_ms + silence_ms <= context.now.mono_ms {
+                self.end_survey(context, survey);
+            } else {
+                self.surveys.insert(id, survey);
+            }
+        }
+    }
+
+    fn end_survey(&mut self, context: &mut ShardContext, Survey { request, reports, .. }: Survey) {
+        let SurveyedRequest { requester, id, deadline_ms, purpose } = request;
+        let live_nodes = self.live_nodes(context);
+        let Some(controller) = &mut self.controller else {
+            return self.retry_with_next_leader(context, requester);
+        };
+        let timeout_ms = u32::try_from(deadline_ms.saturating_sub(context.now.mono_ms)).unwrap_or(u32::MAX);
+        match purpose {
+            Purpose::Takeover(node, broker) => {
+                self.decide_takeover(context, (requester, id), (node, broker), &reports, timeout_ms)
+            }
+            // No records are given up for a client that has been told of a timeout.
+            Purpose::Recovery(_) if timeout_ms == 0 => {
+                let reason = "the replicas did not respond in time".to_owned();
+                let reply = ControllerReply::Refused(ResponseError::RequestTimedOut, reason);
+                self.reply_without_change(context, requester, reply, timeout_ms)
+            }
+            Purpose::Recovery(request) => {
+                let generation = History::next_generation(self.state.store_generation(), context.now.wall_ms);
+                let snapshot = self.builder.current();
+                let plan =
+                    controller.plan_recovery(&request, (&reports, &live_nodes), snapshot, (id, generation));
+                let response = UpdateFeaturesResponse::default().with_error_message(None);
+                let reply = |json: Vec<u8>| response.with_unknown_tagged_field(tags::RECOVERY, json.into());
+                self.submit_plan(
+                    context,
+                    requester,
+                    plan.map(reply).map(ControllerReply::UpdateFeatures),
+                    timeout_ms,
+                );
+            }
+        }
+    }
+
+    pub(super) fn reply_without_change(
+        &mut self,
+        context: &mut ShardContext,
+        requester: PlanRequester,
+        response: ControllerReply,
+        timeout_ms: u32,
+    ) {
+        self.submit_plan(
+            context,
+            requester,
+            Plan { commands: Vec::new(), response, awaited: Vec::new() },
+            timeout_ms,
+        );
+    }
+}

@@ -1,0 +1,115 @@
+//! Decides whether an empty data directory may replace a node's registered one. That cannot be undone, and the registered
+//! disk may only be mounted late (core/docs/safety.md, rule 8). Runs on shard 0 of the active controller.
+//!
+//! Invariant: the directory is replaced only if the leader of each of its partitions has a quorum without it.
+
+use chronik_core_health::{Conditions, Kind};
+use chronik_core_metadata::balancer::PartitionKey;
+use chronik_core_metadata::command::RequestId;
+use chronik_core_metadata::membership::{ReplicaReports, ReplicaStatus};
+use chronik_core_metadata::snapshot::PartitionView;
+use chronik_core_metadata::state::Broker;
+use chronik_net_codec::peer_protocol::RECOVERY_FROM;
+use chronik_wal::planted::InternalBug;
+use chronik_wal::types::NodeId;
+use kafka_protocol::ResponseError;
+
+use super::surveys::{Purpose, SurveyedRequest};
+use super::{ControllerHost, ControllerReply, ControllerRequest, PlanRequester};
+use crate::context::ShardContext;
+
+impl ControllerHost {
+    /// Returns whether a registration would replace a data directory.
+    pub(super) fn is_takeover(&self, node: NodeId, broker: &Broker) -> bool {
+        let known = self
+            .controller
+            .as_ref()
+            .and_then(|controller| controller.speculative_state().brokers().get(&node));
+        known.is_some_and(|known| known.directory != broker.directory)
+            && !InternalBug::EarlyTakeover.is_planted()
+    }
+
+    /// Asks the leaders of the registered directory's partitions whether they need it.
+    pub(super) fn begin_takeover(
+        &mut self,
+        context: &mut ShardContext,
+        (requester, id): (PlanRequester, RequestId),
+        (node, broker): (NodeId, &Broker),
+        timeout_ms: u32,
+    ) {
+        let Some(controller) = &self.controller else { return };
+        let (snapshot, live_nodes) = (self.builder.current(), self.live_nodes(context));
+        let can_respond = |leader: &NodeId| {
+            *leader != node
+                && live_nodes.contains(leader)
+                && !context.has_protocol_version_below(*leader, RECOVERY_FROM)
+        };
+        let leaders = controller.partitions_of_directory(node).into_iter().filter_map(|(key, group)| {
+            Some((
+                group,
+                snapshot.partition(&key.0, key.1)?.leader.map(|leader| leader.node).filter(can_respond)?,
+            ))
+        });
+        let (leaders, purpose) = (leaders.collect(), Purpose::Takeover(node, Box::new(broker.clone())));
+        let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
+        self.begin_survey(context, SurveyedRequest { requester, id, deadline_ms, purpose }, leaders);
+    }
+
+    /// Registers the new directory, or tells its node why it must wait.
+    pub(super) fn decide_takeover(
+        &mut self,
+        context: &mut ShardContext,
+        (requester, id): (PlanRequester, RequestId),
+        (node, broker): (NodeId, Box<Broker>),
+        reports: &ReplicaReports,
+        timeout_ms: u32,
+    ) {
+        let Some(controller) = self.controller.as_ref() else { return };
+        let (snapshot, live_nodes) = (self.builder.current(), self.live_nodes(context));
+        let has_quorum_without_node = |view: &PartitionView| {
+            let Some(leader) = view.leader.map(|leader| leader.node).filter(|leader| *leader != node) else {
+                return false;
+            };
+            if context.has_protocol_version_below(leader, RECOVERY_FROM) {
+                let in_sync =
+                    view.in_sync.iter().filter(|other| **other != node && live_nodes.contains(other));
+                return 2 * in_sync.count() > view.nodes().count();
+            }
+            matches!(reports.get(&(view.group, leader)), Some(ReplicaStatus::Intact(report)) if report.leads)
+        };
+        let held = controller.partitions_of_directory(node).into_iter().map(|(key, _)| key);
+        let dependent: Vec<PartitionKey> = held
+            .filter(|key| !snapshot.partition(&key.0, key.1).is_some_and(has_quorum_without_node))
+            .collect();
+        if dependent.is_empty() || !self.is_takeover(node, &broker) {
+            self.waiting_directories.remove(&node);
+            let request = ControllerRequest::Register(node, broker);
+            return self.plan_and_submit(context, requester, id, &request, timeout_ms);
+        }
+        let reason = format!(
+            "its data directory is empty, and {} partition(s) have no majority without the one that node {node} had \
+             before; `cluster health` lists them. If that disk is not mounted, stop this node, mount the disk and start \
+             the node again. If other nodes are down, start them. If the disk is gone for good, run `chronik-server \
+             cluster recover-partitions --dead-nodes {node} --dry-run`",
+            dependent.len()
+        );
+        self.waiting_directories.insert(node, dependent);
+        let reply = ControllerReply::Refused(ResponseError::BrokerNotAvailable, reason);
+        self.reply_without_change(context, requester, reply, timeout_ms);
+    }
+
+    /// Reports the nodes whose empty directories wait.
+    pub(crate) fn add_waiting_directories(&self, conditions: &mut Conditions) {
+        for (node, dependent) in
+            self.waiting_directories.iter().filter(|(node, _)| self.leaders.is_empty_node(**node))
+        {
+            let cause =
+                format!("partitions need the disk of node {node}, which waits with an empty data directory");
+            for (topic, index) in
+                dependent.iter().filter_map(|key| Some((self.state.topic_by_id(&key.0)?, key.1)))
+            {
+                conditions.add_partition(Kind::DirectoryWaiting, node.0, &cause, (&topic.name, index));
+            }
+        }
+    }
+}

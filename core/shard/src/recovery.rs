@@ -1,0 +1,121 @@
+//! A replica's part in the recovery of a partition that has lost its majority (core/docs/safety.md, rule 27): it
+//! describes itself to the controller, and continues as the only voter if it is chosen. Runs on every shard.
+//!
+//! Invariants:
+//! - Once the metadata has the recovery, the earlier replicas exchange no message and accept no record.
+//! - They keep their files until the recovered replica leads, because another of them may have to be chosen.
+
+use chronik_core_metadata::balancer::PartitionKey;
+use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::membership::{ReplicaMessage, ReplicaReport, ReplicaStatus};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+
+use crate::context::ShardContext;
+use crate::message::PeerMessage;
+use crate::{Shard, Timer};
+
+/// Interval at which a chosen replica checks whether its last writes as an earlier member are durable.
+const RETRY_MS: u64 = 50;
+
+impl ShardContext {
+    /// Returns whether a local replica is one of the earlier members of a partition that is being recovered.
+    pub(crate) fn is_earlier_member(&self, key: PartitionKey, peer: PeerId) -> bool {
+        self.snapshot.awaited_recovery(key).is_some_and(|recovery| peer < recovery.peer)
+            && (self.snapshot.partition(&key.0, key.1))
+                .is_some_and(|view| view.replicas.contains(&Replica { node: self.node, peer }))
+    }
+
+    /// Returns whether the local replica of a Raft group is such a member.
+    #[inline]
+    pub(crate) fn is_frozen(&self, group: RaftGroupId) -> bool {
+        self.snapshot.has_recoveries()
+            && (self.partition_key(group).zip(self.driver.state(group)))
+                .is_some_and(|(key, state)| self.is_earlier_member(key, state.peer))
+    }
+
+    fn replica_status(&self, group: RaftGroupId, without: Option<NodeId>) -> ReplicaStatus {
+        if self.corrupt.contains_key(&group) || self.lost_files.contains_key(&group) {
+            return ReplicaStatus::Corrupt;
+        }
+        let driver = &self.driver;
+        let (Some(partition), Some(state)) = (self.partitions.get(&group), driver.state(group)) else {
+            return ReplicaStatus::Absent;
+        };
+        let is_counted = |peer: PeerId| {
+            let is_other = |node: NodeId| Some(node) != without;
+            peer == state.peer
+                || self.reachable_node(group, peer).is_some_and(is_other) && driver.is_caught_up(group, peer)
+        };
+        // A pending change may leave other voters than those that are counted here.
+        let may_need_node =
+            without.is_some() && (driver.is_changing_members(group) || self.may_lack_records(group));
+        let last_index = driver.last_index(group).unwrap_or_default();
+        let voters = driver.configuration(group).into_iter().flat_map(|configuration| &configuration.voters);
+        ReplicaStatus::Intact(ReplicaReport {
+            peer: state.peer,
+            term: state.hard.term,
+            last_entry: (driver.term(group, last_index).unwrap_or(state.hard.term), last_index),
+            start_offset: partition.log_start,
+            end_offset: driver.log_end_offset(group).unwrap_or_default(),
+            voters: voters.copied().map(PeerId).collect(),
+            leads: self.leader_term(group).is_ok() && driver.is_quorum(group, is_counted) && !may_need_node,
+        })
+    }
+}
+
+impl Shard {
+    /// Handles a message about a replica, from any node including this one.
+    pub(crate) fn on_replica_message(&mut self, from: NodeId, group: RaftGroupId, message: ReplicaMessage) {
+        match message {
+            ReplicaMessage::Describe { survey, without } => {
+                let status = self.context.replica_status(group, without);
+                let body = ReplicaMessage::Description { survey, group, status }.encode();
+                self.context.send_to_node(from, PeerMessage::Repair { group: RaftGroupId::METADATA, body });
+            }
+            ReplicaMessage::Description { survey, group, status } => {
+                self.with_controller(|controller, context| {
+                    controller.on_description(context, survey, (group, from), status)
+                })
+            }
+            ReplicaMessage::Offsets { peer, start, end, is_request } => {
+                let sender = (group, Replica { node: from, peer });
+                self.replication.on_offsets(&mut self.context, sender, (start, end), is_request)
+            }
+        }
+    }
+
+    /// Makes each local replica that a recovery has chosen the only voter of its Raft group.
+    pub(crate) fn continue_recovered_replicas(&mut self) {
+        let snapshot = self.context.snapshot.clone();
+        for (key, recovery) in snapshot.recoveries().filter(|(_, recovery)| !recovery.is_refilling) {
+            let Some(view) = snapshot.partition(&key.0, key.1) else { continue };
+            let (context, group) = (&mut self.context, view.group);
+            let Some(state) = context.driver.state(group) else { continue };
+            let is_chosen = context.local_peer_id(view) == Some(recovery.peer)
+                && recovery.source.is_none_or(|source| source == state.peer);
+            let has_continued = state.peer == recovery.peer && state.hard.term >= recovery.term;
+            if !is_chosen || has_continued || !context.is_serving() {
+                continue;
+            }
+            match context.driver.continue_as_sole_voter(group, recovery.peer, recovery.term, &mut context.wal)
+            {
+                Ok(true) => self.on_replica_recovered(group),
+                Ok(false) => context.set_timer(context.now.mono_ms + RETRY_MS, Timer::Recovery),
+                Err(error) => context.fail(format!("recovering Raft group {group}: {error}")),
+            }
+        }
+    }
+
+    fn on_replica_recovered(&mut self, group: RaftGroupId) {
+        self.configure_replica(group);
+        self.context.report_unreachable(group, &[]);
+        if let Some(partition) = self.context.partitions.get(&group) {
+            tracing::warn!(
+                topic = &*partition.name.topic,
+                partition = partition.name.index,
+                end_offset = self.context.driver.log_end_offset(group).unwrap_or_default().0,
+                "recovered a partition from this node's replica; any records from the end offset on are lost"
+            );
+        }
+    }
+}

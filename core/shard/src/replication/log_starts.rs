@@ -1,0 +1,179 @@
+//! Finds replicas that lack records which another replica has (core/docs/safety.md, rule 37). Runs on every shard.
+//!
+//! `log repair` lets a replica begin at its first remaining segment, and a replica that is copied from it begins there
+//! too. Every other log start is explained by an entry in the log. A replica whose start is not explained is a *suspect*,
+//! and exchanges its offsets with the other replicas. No other replica sends anything.
+//!
+//! ```text
+//! a suspect leads ─▶ leadership moves to the replica that begins first ─▶ it replaces the others (`membership.rs`)
+//! ```
+//! Invariant: while another replica may have records that a suspect lacks, the suspect does not report them as deleted,
+//! and does not remove a replica.
+
+use std::collections::BTreeMap;
+
+use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::membership::ReplicaMessage;
+use chronik_net_codec::peer_protocol::RECOVERY_FROM;
+use chronik_wal::entry::{EntryKind, LogEntry};
+use chronik_wal::planted::InternalBug;
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId};
+
+use super::Replication;
+use crate::context::ShardContext;
+use crate::message::PeerMessage;
+use crate::partition::Partition;
+use crate::partition::tiered::restored_state;
+
+/// Seconds between two requests to replicas that have responded. A replica forgets the suspects when it restarts.
+const REPEAT_AFTER_S: u8 = 5;
+
+/// Seconds that a new suspect waits, because it usually receives or replays the entry that explains its start.
+const FIRST_REQUEST_AFTER_S: u8 = 2;
+
+/// What a shard knows about the log starts of its partitions' replicas.
+#[derive(Debug, Default)]
+pub(crate) struct LogStarts {
+    /// The local replicas that may be suspects, each with the seconds until its next request.
+    suspects: BTreeMap<RaftGroupId, u8>,
+    /// The log start offsets and high watermarks that other replicas have reported.
+    reported: BTreeMap<RaftGroupId, BTreeMap<PeerId, (KafkaOffset, KafkaOffset)>>,
+}
+
+impl LogStarts {
+    /// Called when a replica's log start has come from a disk or from a Raft snapshot.
+    pub(crate) fn check(&mut self, partition: &Partition) {
+        let is_compared =
+            partition.group != RaftGroupId::METADATA && !InternalBug::LogStartsNotCompared.is_planted();
+        if is_compared && partition.log_start > KafkaOffset(0) {
+            self.suspects.insert(partition.group, FIRST_REQUEST_AFTER_S);
+        }
+    }
+
+    pub(crate) fn forget(&mut self, group: RaftGroupId) {
+        self.suspects.remove(&group);
+        self.reported.remove(&group);
+    }
+}
+
+impl ShardContext {
+    fn suspect(&self, group: RaftGroupId) -> Option<&Partition> {
+        let partition = self.log_starts.suspects.get(&group).and_then(|_| self.partitions.get(&group))?;
+        let start = partition.log_start;
+        // Segments that tiered storage replaces take their entries with them.
+        let explains = |entry: &LogEntry| match entry.kind {
+            EntryKind::LogStart => entry.payload_offset() >= Some(start),
+            EntryKind::Tiered => partition.objects().is_some_and(|list| list.end() >= start),
+            _ => false,
+        };
+        let restored = self.snapshot.store.restored.get(&partition.name.topic_id).and_then(|topic| {
+            restored_state(topic.partitions.get(usize::try_from(partition.name.index).ok()?)?)
+        });
+        let is_explained = partition.objects().is_some_and(|list| !list.rows().is_empty())
+            || restored.is_some_and(|(restored, _)| start <= restored.offset)
+            || self.applied_entries(partition).any(explains);
+        (!is_explained).then_some(partition)
+    }
+
+    /// Returns the other replicas that still exist, each with the offsets that it has reported.
+    fn other_replicas(&self, partition: &Partition) -> Vec<(Replica, Option<(KafkaOffset, KafkaOffset)>)> {
+        let reported = self.log_starts.reported.get(&partition.group);
+        let replicas = self.partition_view(partition.group).into_iter().flat_map(|view| &*view.replicas);
+        let others =
+            replicas.filter(|replica| replica.node != self.node && !partition.gone.contains(&replica.peer));
+        others.map(|replica| (*replica, reported.and_then(|all| all.get(&replica.peer)).copied())).collect()
+    }
+
+    /// Returns the replica that has the most records before those of the local one, and its log start offset.
+    pub(crate) fn fuller_replica(&self, group: RaftGroupId) -> Option<(KafkaOffset, NodeId)> {
+        let partition = self.suspect(group)?;
+        let fuller = self.other_replicas(partition).into_iter().filter_map(|(replica, offsets)| {
+            let (start, end) = offsets?;
+            (start < partition.log_start && partition.log_start <= end).then_some((start, replica.node))
+        });
+        fuller.min()
+    }
+
+    /// Returns whether the local replica is a suspect, and one of the replicas that `is_awaited` selects has not
+    /// responded.
+    fn awaits_offsets(&self, group: RaftGroupId, is_awaited: impl Fn(NodeId) -> bool) -> bool {
+        let others = self.suspect(group).map(|partition| self.other_replicas(partition)).unwrap_or_default();
+        others.iter().any(|(replica, offsets)| offsets.is_none() && is_awaited(replica.node))
+    }
+
+    /// Returns whether another replica has, or may have, records before those of the local one.
+    pub(crate) fn may_lack_records(&self, group: RaftGroupId) -> bool {
+        self.awaits_offsets(group, |_| true) || self.fuller_replica(group).is_some()
+    }
+
+    /// Returns whether clients must not be told where the local log starts. They do not wait for a node to be upgraded.
+    pub(crate) fn is_log_start_uncertain(&self, group: RaftGroupId) -> bool {
+        self.awaits_offsets(group, |node| !self.has_protocol_version_below(node, RECOVERY_FROM))
+            || self.fuller_replica(group).is_some()
+    }
+
+    /// Returns whether a replica has reported that it begins after the local one.
+    pub(crate) fn lacks_records(&self, group: RaftGroupId, peer: PeerId) -> bool {
+        let reported = self.log_starts.reported.get(&group).and_then(|all| all.get(&peer));
+        reported
+            .is_some_and(|(start, _)| self.partitions.get(&group).is_some_and(|own| *start > own.log_start))
+    }
+
+    fn send_offsets(&mut self, node: NodeId, group: RaftGroupId, is_request: bool) {
+        let Some((partition, state)) = self.partitions.get(&group).zip(self.driver.state(group)) else {
+            return;
+        };
+        if self.nodes_up.contains(&node) && !self.has_protocol_version_below(node, RECOVERY_FROM) {
+            let (peer, start, end) = (state.peer, partition.log_start, partition.high_watermark);
+            let body = ReplicaMessage::Offsets { peer, start, end, is_request }.encode();
+            self.send_to_node(node, PeerMessage::Repair { group, body });
+        }
+    }
+}
+
+impl Replication {
+    /// Lets each suspect compare its log start when that is due. Called every second.
+    pub(crate) fn compare_log_starts(&mut self, context: &mut ShardContext) {
+        for (group, wait_s) in context.log_starts.suspects.clone() {
+            let is_leader = context.leader_term(group).is_ok();
+            if wait_s == 0 || is_leader && context.may_lack_records(group) {
+                self.compare_log_start(context, group);
+            } else if context.suspect(group).is_some() {
+                context.log_starts.suspects.insert(group, wait_s - 1);
+            } else {
+                context.log_starts.suspects.remove(&group);
+            }
+        }
+    }
+
+    /// Sends a suspect's offsets to the other replicas, and requests theirs.
+    pub(crate) fn compare_log_start(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(others) = context.suspect(group).map(|partition| context.other_replicas(partition)) else {
+            context.log_starts.suspects.remove(&group);
+            return;
+        };
+        context.log_starts.suspects.insert(group, REPEAT_AFTER_S);
+        others.iter().for_each(|(replica, _)| context.send_offsets(replica.node, group, true));
+    }
+
+    /// Handles the offsets that another replica has sent.
+    pub(crate) fn on_offsets(
+        &mut self,
+        context: &mut ShardContext,
+        (group, sender): (RaftGroupId, Replica),
+        offsets: (KafkaOffset, KafkaOffset),
+        is_request: bool,
+    ) {
+        let Some(assigned) = context.partition_view(group).map(|view| view.replicas.clone()) else { return };
+        let reported = context.log_starts.reported.entry(group).or_default();
+        reported.insert(sender.peer, offsets);
+        reported.retain(|peer, _| assigned.iter().any(|replica| replica.peer == *peer));
+        if is_request {
+            context.send_offsets(sender.node, group, false);
+        }
+        match context.fuller_replica(group) {
+            Some((_, fuller)) => _ = self.transfer_from_corrupt(context, group, |node| node == fuller),
+            None => self.drive_membership(context, group),
+        }
+    }
+}
