@@ -53,7 +53,7 @@ impl Default for Options {
         // need that delay, because they know when their members have joined.
         let short_rebalance_delay = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
-            shards: 2,
+            shards: 4,
             runtime: None,
             kafka: vec![short_rebalance_delay],
             extra_toml_tables: String::new(),

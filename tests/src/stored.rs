@@ -49,7 +49,7 @@ pub fn save_fixture(commit: &str, mut broker: Broker) {
 
 /// Kills the nodes and archives their data directories, to be unpacked in the directory of another cluster.
 pub fn save_cluster_fixture(commit: &str, mut cluster: Cluster) {
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.running_ids().into_iter().for_each(|id| cluster.kill(id));
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(archive_path(commit)).arg("-C").arg(cluster.directory());
     run("tar", tar.args(cluster.ids().iter().map(|id| format!("node{id}/data"))));

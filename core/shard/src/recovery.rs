@@ -67,6 +67,8 @@ impl Shard {
     /// Handles a message about a replica, from any node including this one.
     pub(crate) fn on_replica_message(&mut self, from: NodeId, group: RaftGroupId, message: ReplicaMessage) {
         match message {
+            // A directory that is not the registered one cannot speak for the node's replicas.
+            ReplicaMessage::Describe { .. } if !self.context.is_registered(&self.context.snapshot) => {}
             ReplicaMessage::Describe { survey, without } => {
                 let status = self.context.replica_status(group, without);
                 let body = ReplicaMessage::Description { survey, group, status }.encode();

@@ -395,8 +395,8 @@ pub(crate) fn file_limits(topic: &TopicView) -> FileLimits {
 #[must_use]
 pub fn replaced_directory_error(node: NodeId) -> String {
     format!(
-        "node {node} was registered with another data directory, so this one cannot rejoin the cluster. Keep it if \
-         it has records that were given up: `cluster recover` on a copy makes them readable. To run node {node} here, \
-         stop the other process and restart this one with an empty data directory"
+        "node {node} was registered with another data directory, so this one cannot rejoin the cluster. Start the \
+         node with that directory, which may be hidden under this disk's mount point; if it is lost, use an empty \
+         one. Keep this one if it has records that were given up: `cluster recover` on a copy makes them readable"
     )
 }

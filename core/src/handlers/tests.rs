@@ -494,7 +494,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     assert_eq!(
         described_config(&topic, "unclean.leader.election.enable").0,
         some_value("false"),
-        "Raft never elects an unclean leader"
+        "an unclean election happens only on request"
     );
     assert!(topic.iter().find(|config| &*config.name == "retention.ms").unwrap().documentation.is_some());
     let broker = describe(&fixture, 4, "1", None).unwrap();

@@ -112,7 +112,7 @@ impl Drop for Node {
 
 fn command(data: &std::path::Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
-    command.args(["start", "--shards", "2", "--kafka", "127.0.0.1:0", "--data-dir"]).arg(data);
+    command.args(["start", "--shards", "4", "--kafka", "127.0.0.1:0", "--data-dir"]).arg(data);
     if !arguments.contains(&"--admin") {
         command.args(["--admin", "127.0.0.1:0"]);
     }
@@ -460,7 +460,7 @@ fn assert_status_endpoints(node: &Node) {
     );
     assert_eq!(status["cluster_id"].as_str().unwrap().len(), 22);
     assert_eq!(status["listeners"][0]["address"], node.kafka_address().to_string());
-    assert_eq!(status["shards"].as_array().unwrap().len(), 2);
+    assert_eq!(status["shards"].as_array().unwrap().len(), 4);
     assert_eq!(status["shards"][1]["answers"], true);
     let partitions = json("/v1/partitions?limit=1000");
     let orders = partitions["partitions"].as_array().unwrap().iter().find(|row| row["topic"] == "orders");

@@ -75,7 +75,7 @@ impl Nodes {
         command.args([
             "start",
             "--shards",
-            "2",
+            "4",
             "--node-id",
             &node.to_string(),
             "--kafka",

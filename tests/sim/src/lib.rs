@@ -26,7 +26,8 @@
 //! - an operator's mistakes, on all nodes alike (`mistakes`); `last_copy` checks every deletion
 //! - restarts of a single-node cluster with a different shard count
 //!
-//! In the liveness mode, one fault does not end, and clients must make progress meanwhile (`liveness`).
+//! In the liveness mode, one fault does not end, and clients must make progress meanwhile (`liveness`). The large
+//! mode has five to nine nodes, an operator, and clients and checks of its own (`large`).
 //!
 //! The checks are in `checks/`. Every response must be consistent with all earlier responses to any client (`model`, `responses`). After
 //! each shard step, the internal state of every replica must be consistent with the committed history
@@ -54,6 +55,7 @@ mod checks;
 mod clients;
 mod disk;
 mod faults;
+mod large;
 mod mix;
 mod network;
 mod node;
@@ -62,7 +64,7 @@ mod setup;
 mod store;
 mod world;
 
-pub use chronik_wal::planted::Bug;
+pub use chronik_wal::planted::{Bug, InternalBug};
 
 pub use checks::caching::Caching;
 pub use faults::incidents::Incident;

@@ -137,6 +137,7 @@ pub struct Node {
     pub direct_writes: u64,
     /// Number of times that a fetch summary was compared with its partition.
     pub summaries_compared: u64,
+    rack: Option<&'static str>,
     has_idle_consumer: bool,
     /// Current maximum latency of a device write or a job, in microseconds.
     pub delay_us_max: u64,
@@ -193,6 +194,7 @@ impl Node {
             start_count: 0,
             direct_writes: 0,
             summaries_compared: 0,
+            rack: plan.is_large.then(|| super::large::RACKS[number]),
             has_idle_consumer: plan.has_idle_consumers,
             delay_us_max: 400,
             stalled_until_us: 0,
@@ -297,7 +299,8 @@ impl Node {
             setup.configs.extend(configs.map(|(name, value)| (name.to_owned(), value)));
         }
         let identity = reshard_if_needed(&disk, &setup, identity).map_err(|error| error_text(&error))?;
-        let own_registration = registration(&identity, self.start_count);
+        let own_registration =
+            Broker { rack: self.rack.map(str::to_owned), ..registration(&identity, self.start_count) };
         let starts =
             open_shards(&disk, &setup, &identity, own_registration).map_err(|error| error_text(&error))?;
         let snapshot = starts[0].snapshot.clone();

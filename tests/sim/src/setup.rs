@@ -11,7 +11,7 @@ use chronik_core_config::server::Peer;
 use chronik_core_shard::ShardLimits;
 use chronik_wal::frame::WalIdentity;
 use chronik_wal::partition::{FileCache, PoolLimits};
-use chronik_wal::planted::Bug;
+use chronik_wal::planted::{Bug, InternalBug};
 use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::types::{NodeId, ShardId};
 use rand::Rng;
@@ -70,6 +70,8 @@ pub enum PlantedBug {
     WipedNodeKeepsIdentity,
     /// A bug planted inside the broker's code.
     InBroker(Bug),
+    /// The same, for the bugs that are not exported.
+    Internal(InternalBug),
 }
 
 /// The features and faults that a run may use.
@@ -81,6 +83,8 @@ pub struct RunPlan {
     pub nodes: usize,
     /// Number of those nodes that join the cluster later, with an empty disk.
     pub joining_nodes: usize,
+    /// Whether the run is in the large mode, which has its own clients.
+    pub is_large: bool,
     /// Number of client operations before the faults stop.
     pub operations: u64,
     /// Maximum number of crashes.
@@ -178,6 +182,7 @@ impl RunPlan {
             seed,
             nodes: 1,
             joining_nodes: 0,
+            is_large: false,
             operations: 700,
             crashes: 6,
             power_cuts: true,

@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use chronik_core_shard::TieringLimits;
 use chronik_core_shard::message::Reply;
 use chronik_wal::disk::SimDisk;
-use chronik_wal::planted::plant;
+use chronik_wal::planted::{InternalBug, plant};
 use chronik_wal::tiered::Directory;
 use chronik_wal::types::RaftGroupId;
 use rand::rngs::SmallRng;
@@ -155,6 +155,7 @@ pub struct World {
     pub(crate) incident: IncidentProgress,
     pub(crate) mistake: super::faults::mistakes::OperatorMistake,
     pub(crate) liveness: super::faults::liveness::Liveness,
+    pub(crate) large: super::large::LargeRun,
     pub(crate) caching_history: CachingHistory,
     pub(crate) txn_producers: TxnProducers,
     pub(crate) readers: Readers,
@@ -191,8 +192,12 @@ pub fn run(plan: &RunPlan) -> Result<Report, String> {
         _ => None,
     };
     plant(bug);
+    if let Some(PlantedBug::Internal(bug)) = plan.planted_bug {
+        InternalBug::plant(Some(bug));
+    }
     let outcome = catch_unwind(AssertUnwindSafe(|| World::new(plan.clone()).run()));
     plant(None);
+    InternalBug::plant(None);
     match outcome {
         Ok(outcome) => outcome.map_err(|reason| format!("seed {seed}: {reason}")),
         Err(panic) => Err(format!("seed {seed}: panic: {}", chronik_tests::panic_text(&*panic))),
@@ -239,6 +244,7 @@ impl World {
             incident: IncidentProgress::default(),
             mistake: Default::default(),
             liveness: Default::default(),
+            large: super::large::LargeRun::new(&plan),
             caching_history: CachingHistory::default(),
             txn_producers: TxnProducers::default(),
             readers: Readers::default(),
@@ -260,7 +266,7 @@ impl World {
             model: Model::default(),
             pending_requests: BTreeMap::new(),
             next_fetch_offsets: BTreeMap::new(),
-            phase: Phase::Work,
+            phase: if plan.is_large { Phase::Converge } else { Phase::Work },
             plan,
             rng,
             report,
@@ -348,6 +354,8 @@ impl World {
         }
         self.trace(time_us ^ 0x5555);
         match self.queue.pop() {
+            Some(WorldEvent::ClientsStep) if self.plan.is_large => self.large_step(),
+            Some(WorldEvent::Reply(id, reply, _)) if self.plan.is_large => self.on_large_response(id, &reply),
             Some(WorldEvent::ClientsStep) => self.clients_step(),
             Some(WorldEvent::Reply(id, reply, superseded_groups)) => {
                 self.on_response(id, reply, &superseded_groups)
@@ -383,6 +391,7 @@ impl World {
             _ => None,
         };
         self.nodes[node].step(event, &mut self.rng, &mut node_outputs);
+        self.note_recoveries(node)?;
         if let Some(sim_shard) = stepped_shard.and_then(|shard| self.nodes[node].shards.get(shard)) {
             let disk = self.nodes[node].disk_replacements;
             self.observer.observe(node, disk, &sim_shard.shard, self.queue.now_us())?;

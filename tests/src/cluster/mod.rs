@@ -8,6 +8,7 @@
 
 pub mod logs;
 mod node;
+mod placement;
 pub mod view;
 mod waits;
 
@@ -65,7 +66,7 @@ impl Default for Options {
         // need that delay, because they know when their members have joined.
         let short_rebalance_delay = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
-            shards: vec![2, 1, 2],
+            shards: vec![4, 5, 4],
             kafka: vec![short_rebalance_delay],
             runtimes: Vec::new(),
             settings: vec!["replication_factor = 3".into(), "min_insync_replicas = 2".into()],
@@ -79,6 +80,13 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Five nodes in three unequal racks, so that no node has every partition. Nodes 4 and 5 share a rack.
+    #[must_use]
+    pub fn five_nodes() -> Self {
+        let racks = (1..).zip(["a", "a", "b", "c", "c"].map(str::to_owned)).collect();
+        Self { shards: vec![4, 6, 4, 5, 4], racks, ..Self::default() }
+    }
+
     /// Shortens the group intervals so that rebalances finish within a second.
     #[must_use]
     pub fn with_short_group_intervals(self) -> Self {
@@ -222,6 +230,15 @@ impl Cluster {
         let mut command = std::process::Command::new(server_binary());
         command.args(arguments.split(' ')).args(["--bootstrap", &self.bootstrap()]);
         crate::program::run(&format!("chronik-server {arguments}"), &mut command)
+    }
+
+    /// Like `run_command`, but returns the exit code with the standard output and standard error.
+    #[must_use]
+    pub fn try_command(&self, arguments: &str) -> (Option<i32>, String) {
+        let mut command = std::process::Command::new(server_binary());
+        command.args(arguments.split(' ')).args(["--bootstrap", &self.bootstrap()]);
+        let output = command.output().expect("chronik-server starts");
+        (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
     }
 
     /// All node ids.

@@ -37,7 +37,7 @@ pub(super) fn adapt_node_file(file: &Path, ports: Ports, options: &Options) {
     let text = std::fs::read_to_string(file).expect("security init has created a node file");
     let mechanisms = "sasl_mechanisms = [\"SCRAM-SHA-512\"]";
     assert!(text.contains(mechanisms), "{text}");
-    let mut adapted = format!("shards = 2\nlog = \"{}\"\n", options.log);
+    let mut adapted = format!("shards = 4\nlog = \"{}\"\n", options.log);
     for line in text.lines() {
         match line {
             _ if line.starts_with("admin = \"127.0.0.1:") => {

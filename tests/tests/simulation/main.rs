@@ -1,4 +1,4 @@
-//! Simulations of one node and of three nodes. Every run of the suite uses fresh (newly chosen random) seeds.
+//! Simulations of one to nine nodes. Every run of the suite uses fresh (newly chosen random) seeds.
 //! A failure prints its seed.
 //!
 //! Use the test filter `fresh_seeds --exact` for one node and `fresh_seeds_of_clusters` for three. These
@@ -11,6 +11,7 @@
 //!   behave the same.
 
 mod fixed_seeds;
+mod membership;
 #[cfg(debug_assertions)]
 mod planted_bugs;
 
@@ -92,6 +93,12 @@ fn fresh_seeds() {
 #[test]
 fn fresh_seeds_of_clusters() {
     run_fresh_seeds(CLUSTER_TIME_BUDGET, |seed| RunPlan::mixed(seed, 3).with_services());
+}
+
+/// Five to nine nodes, with an operator whose actions overlap with faults and with each other.
+#[test]
+fn fresh_seeds_of_large_clusters() {
+    run_fresh_seeds(CLUSTER_TIME_BUDGET, RunPlan::large);
 }
 
 /// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an

@@ -2,7 +2,7 @@
 //!
 //! Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the suite fast.
 
-use chronik_sim::{Bug, Caching, Incident, LastingFault, PlantedBug, RunPlan, run};
+use chronik_sim::{Bug, Caching, Incident, InternalBug, LastingFault, PlantedBug, RunPlan, run};
 use chronik_tests::env_number;
 
 /// Bugs that stop clients although a healthy majority exists.
@@ -424,6 +424,19 @@ fn planted_bugs_of_the_balancer_are_found() {
     }
 }
 
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_large_clusters_are_found() {
+    for (bug, first) in [
+        (InternalBug::PeerIdInherited, 0),
+        (InternalBug::CancelledCopyCounts, 0),
+        (InternalBug::EarlyTakeover, 0),
+        (InternalBug::LogStartsNotCompared, 0),
+    ] {
+        assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
+    }
+}
+
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
 fn assert_planted_bug_is_detected(planted_bug: PlantedBug, first: u64, plan: impl Fn(u64) -> RunPlan) {
@@ -431,8 +444,9 @@ fn assert_planted_bug_is_detected(planted_bug: PlantedBug, first: u64, plan: imp
     let found = (first..first + seeds).find_map(|seed| {
         let plan_without_bug = plan(seed);
         let found = run(&RunPlan { planted_bug: Some(planted_bug), ..plan_without_bug.clone() }).err()?;
-        // The failure is due to the planted bug only if the same run passes without it.
-        run(&plan_without_bug).is_ok().then_some((seed, found))
+        // A run that also fails without the planted bug has found a real one.
+        run(&plan_without_bug).unwrap_or_else(|reason| panic!("without {planted_bug:?}: {reason}"));
+        Some((seed, found))
     });
     let (seed, reason) = found.unwrap_or_else(|| {
         panic!("{planted_bug:?} was not found within {seeds} seeds; CHRONIK_SEEDS=n tries more")

@@ -1,14 +1,14 @@
 //! A cluster must recover by itself after all its addresses change, and after a rolling restart onto empty
 //! disks.
 
-use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT};
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::{http, lock};
 
 const RECORDS: usize = 600;
 
 /// Starts a cluster and produces records to six partitions.
 fn start_with_records(name: &str) -> Cluster {
-    let mut cluster = Cluster::start(name);
+    let mut cluster = Cluster::start_with(name, Options::five_nodes());
     cluster.run_command("topic create kept --partitions 6");
     let value = "x".repeat(5_000);
     for partition in 0..6 {
@@ -41,8 +41,7 @@ fn all_nodes_return_at_new_addresses() {
             |line: &str| line.contains("node=2") && expected_errors.iter().all(|one| line.contains(one));
         cluster.log(1).lines().any(|line| line.contains("cannot reach a node") && names_both(line))
     });
-    cluster.spawn(2);
-    cluster.spawn(3);
+    (2..=5).for_each(|id| cluster.spawn(id));
     assert_intact(&mut cluster);
 }
 
@@ -54,7 +53,7 @@ fn rolling_restart_gated_on_readiness_loses_nothing_on_empty_disks() {
     let mut cluster = start_with_records("rollout");
     // Node 3 is wiped a second time. It then starts from a metadata image that still has the other nodes' old
     // directory ids.
-    for id in [3, 2, 1, 3] {
+    for id in [3, 5, 2, 1, 3] {
         cluster.stop(id);
         cluster.wipe(id);
         cluster.spawn(id);

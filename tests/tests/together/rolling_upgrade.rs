@@ -1,7 +1,8 @@
-//! Upgrades three nodes from an older version to this one under load, one node at a time, with one node
+//! Upgrades a cluster from an older version to this one under load, one node at a time, with one node
 //! rolled back along the way.
 //!
-//! `CHRONIK_TEST_OLDER` is the path of a server binary built from a commit that has no `write.caching`.
+//! `CHRONIK_TEST_OLDER` is the path of an older server binary: 1a1d0114 for the test with five nodes, and a commit that
+//! has no `write.caching` for the other.
 //! Commits before 04d62b0 also lack the consumer group protocol. With such a binary, that protocol must stay
 //! unavailable until the last node is upgraded.
 
@@ -118,4 +119,53 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
         .output()
         .expect("it runs");
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("has version 3"), "{rejected:?}");
+}
+
+#[test]
+#[ignore = "needs the server of an older commit"]
+fn on_demand_disks_are_replaced_in_the_middle_of_an_upgrade_of_five_nodes() {
+    let _machine = lock::machine_shared();
+    let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
+    let newer = server_binary();
+    let mut cluster = Cluster::start_with(
+        "five-upgraded",
+        Options { server: Some(older.clone()), ..Options::five_nodes() },
+    );
+    create_replicated(&mut cluster.connect(1), "load", 5, &[]);
+    cluster.create_placed("pair", &[&[1, 2]], &[]);
+    cluster.fill("pair", 0, 10, 100);
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "load", 5));
+    load.wait_group_stable(FORMATION_TIMEOUT);
+    // Disks are replaced under both versions of the active controller, and the older version reads the marks.
+    let (kept, wiped) = (false, true);
+    let steps = [
+        (3, &newer, wiped),
+        (1, &newer, kept),
+        (2, &newer, kept),
+        (4, &newer, kept),
+        (5, &older, wiped),
+        (4, &older, kept),
+        (4, &newer, wiped),
+        (5, &newer, kept),
+    ];
+    for (node, version, is_wiped) in steps {
+        cluster.stop(node);
+        if is_wiped {
+            cluster.wipe(node);
+        }
+        cluster.spawn_with_binary(node, version);
+        cluster.wait_responding(node, FORMATION_TIMEOUT);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        load.wait_progress("after a step", 300, FORMATION_TIMEOUT);
+    }
+    let addresses = Vec::from_iter((1..=5).map(|node| cluster.address(node)));
+    report(&format!("{:?}", load.finish(&addresses).assert_clean(2_400)));
+    cluster.kill(2);
+    cluster.wait("a partition of the older version is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 2 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    assert_eq!(cluster.readable("pair"), 10);
 }

@@ -153,7 +153,9 @@ impl ControllerHost {
                     );
                     self.builder.set_joining_node(from, raft);
                 }
-                if self.state.brokers().contains_key(&from) && self.leaders.record_empty_node(from) {
+                if self.state.brokers().contains_key(&from)
+                    && self.leaders.record_empty_node(from, context.now.mono_ms)
+                {
                     self.schedule_periodic_tasks(context, 0);
                 }
                 let hello = self.bootstrap_status(context);

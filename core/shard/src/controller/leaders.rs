@@ -13,7 +13,7 @@
 //! Shard 0 only. Invariants: an event from an older term changes nothing; the absence of a leader is never
 //! announced.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use chronik_core_metadata::snapshot::SnapshotBuilder;
 use chronik_core_metadata::state::Change;
@@ -51,19 +51,19 @@ pub struct KnownLeaders {
     last_announcement_ms: BTreeMap<NodeId, u64>,
     /// The time since which each unreachable broker has been down.
     down_since: BTreeMap<NodeId, u64>,
-    /// The registered brokers whose processes have no metadata, and are asking to join.
-    empty_nodes: BTreeSet<NodeId>,
+    /// The registered brokers whose processes have no metadata, each with the time at which it last asked to join.
+    empty_nodes: BTreeMap<NodeId, u64>,
 }
 
 impl KnownLeaders {
     /// Records that a broker's process has no metadata. Returns whether that is news.
-    pub(crate) fn record_empty_node(&mut self, node: NodeId) -> bool {
-        self.empty_nodes.insert(node)
+    pub(crate) fn record_empty_node(&mut self, node: NodeId, now_ms: u64) -> bool {
+        self.empty_nodes.insert(node, now_ms).is_none()
     }
 
     /// Returns whether a broker's process has no metadata. It serves no client and has no replica, so it counts as down.
     pub(crate) fn is_empty_node(&self, node: NodeId) -> bool {
-        self.empty_nodes.contains(&node)
+        self.empty_nodes.contains_key(&node)
     }
 
     /// Returns when a node last announced its leaders. Only cluster members send these announcements.
@@ -166,7 +166,7 @@ impl ControllerHost {
     ) {
         let now_ms = context.now.mono_ms;
         self.leaders.last_announcement_ms.insert(from, now_ms);
-        if self.leaders.empty_nodes.remove(&from) {
+        if self.leaders.empty_nodes.remove(&from).is_some() {
             self.schedule_periodic_tasks(context, 0);
         }
         for event in events.into_iter().filter(|event| event.leader == from) {
@@ -245,6 +245,8 @@ impl ControllerHost {
         let brokers: Vec<NodeId> =
             self.state.brokers().keys().copied().filter(|node| *node != context.node).collect();
         self.leaders.down_since.retain(|node, _| brokers.contains(node));
+        // An older version announces nothing after it has joined, unless it leads a partition.
+        self.leaders.empty_nodes.retain(|_, asked_ms| *asked_ms + ANNOUNCE_ALL_EVERY_MS > now_ms);
         self.builder.set_broker_reachable(context.node, !context.health.of(context.node).is_self_fenced);
         self.builder.set_partial_network(
             context.health.of(context.node).impairment == Some(Impairment::PartialNetwork),

@@ -84,14 +84,19 @@ impl ShardContext {
         others.map(|replica| (*replica, reported.and_then(|all| all.get(&replica.peer)).copied())).collect()
     }
 
-    /// Returns the replica that has the most records before those of the local one, and its log start offset.
-    pub(crate) fn fuller_replica(&self, group: RaftGroupId) -> Option<(KafkaOffset, NodeId)> {
-        let partition = self.suspect(group)?;
+    /// Returns the replicas that have records before those of the local one, each with its log start offset.
+    fn fuller_replicas(&self, group: RaftGroupId) -> Vec<(KafkaOffset, NodeId)> {
+        let Some(partition) = self.suspect(group) else { return Vec::new() };
         let fuller = self.other_replicas(partition).into_iter().filter_map(|(replica, offsets)| {
             let (start, end) = offsets?;
             (start < partition.log_start && partition.log_start <= end).then_some((start, replica.node))
         });
-        fuller.min()
+        fuller.collect()
+    }
+
+    /// Returns the one of those replicas that has the most records.
+    pub(crate) fn fuller_replica(&self, group: RaftGroupId) -> Option<(KafkaOffset, NodeId)> {
+        self.fuller_replicas(group).into_iter().min()
     }
 
     /// Returns whether the local replica is a suspect, and one of the replicas that `is_awaited` selects has not
@@ -171,9 +176,13 @@ impl Replication {
         if is_request {
             context.send_offsets(sender.node, group, false);
         }
-        match context.fuller_replica(group) {
-            Some((_, fuller)) => _ = self.transfer_from_corrupt(context, group, |node| node == fuller),
-            None => self.drive_membership(context, group),
+        // The fullest may not be a voter, so any will do. If it is a suspect too, it passes leadership on.
+        let fuller = context.fuller_replicas(group);
+        match fuller.is_empty() {
+            true => self.drive_membership(context, group),
+            false => {
+                _ = self.transfer_from_corrupt(context, group, |node| fuller.iter().any(|one| one.1 == node))
+            }
         }
     }
 }

@@ -67,6 +67,10 @@ impl World {
     pub(crate) fn check_destroyed_batches(&mut self, node: usize) -> Result<(), String> {
         let destroyed =
             std::mem::take(&mut *self.nodes[node].destroyed_batches.0.lock().expect("one thread"));
+        // In the large mode, the other copies may be on disks that are lost or not mounted.
+        if self.plan.is_large {
+            return Ok(());
+        }
         for batch in destroyed {
             self.count("deletions checked");
             let mut topics = self.nodes[node].snapshot.iter().flat_map(|snapshot| snapshot.topics.values());

@@ -61,7 +61,7 @@ impl World {
         shards.into_iter().find(|driver| driver.contains(group))
     }
 
-    fn replica_mismatch(&self, view: &PartitionView) -> Option<String> {
+    pub(crate) fn replica_mismatch(&self, view: &PartitionView) -> Option<String> {
         if view.is_reassigning() {
             return Some("a reassignment is in progress".into());
         }
@@ -102,7 +102,7 @@ impl World {
 
 /// Whether the configuration that `driver` has applied has exactly the voters `assigned`, and no replica is
 /// being added or removed.
-fn has_exact_voters(driver: &Driver, group: RaftGroupId, assigned: &[u64]) -> bool {
+pub(crate) fn has_exact_voters(driver: &Driver, group: RaftGroupId, assigned: &[u64]) -> bool {
     driver.configuration(group).is_some_and(|configuration| {
         let mut voters = configuration.get_voters().to_vec();
         voters.sort_unstable();

@@ -8,8 +8,8 @@
 //! - A leader has every entry that was ever committed.
 //! - A replica's high watermark and log start offset never move backwards while its process runs.
 
-use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -73,6 +73,8 @@ pub struct ReplicaObserver {
     committed_offsets: BTreeMap<RaftGroupId, i64>,
     /// The highest local log start offset of any replica of each Raft group.
     local_starts: BTreeMap<RaftGroupId, i64>,
+    /// The Raft groups whose history a recovery has cut short. Only their peer ids and leaders are still checked.
+    pub recovered_groups: BTreeSet<RaftGroupId>,
     /// Number of leader changes.
     pub elections: u64,
     /// Number of times a replica's producer state was compared with the history.
@@ -184,6 +186,9 @@ impl ReplicaObserver {
                 .insert(group, current)
                 .filter(|previous| previous.peer == current.peer);
             self.check_incarnation(node, disk, shard, group, previous.is_none())?;
+            if self.recovered_groups.contains(&group) {
+                continue;
+            }
             let from = previous.map_or(0, |previous| previous.applied);
             if let Some(previous) = previous
                 && (current.high_watermark < previous.high_watermark

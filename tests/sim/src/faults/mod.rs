@@ -16,6 +16,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 
 use super::disk::clear_producer_snapshots;
+use super::large::SHARD_COUNTS;
 use super::node::{CLUSTER_ID_STORE_FAILED, OUTDATED_DATA_DIRECTORY};
 use super::setup::{PlantedBug, RunPlan};
 use super::world::{Phase, World, WorldEvent};
@@ -74,7 +75,11 @@ impl ActiveFaults {
     pub fn new(plan: &RunPlan, rng: &mut SmallRng) -> Self {
         let scripted = plan.crash_at_steps;
         let node = |_| {
-            let shards = if scripted.is_some() { 2 } else { rng.random_range(1..=3) };
+            let shards = match scripted {
+                Some(_) => 2,
+                None if plan.is_large => SHARD_COUNTS[rng.random_range(0..SHARD_COUNTS.len())],
+                None => rng.random_range(1..=3),
+            };
             NodeFaults {
                 crash_cause: None,
                 has_disk_fault: false,
@@ -93,6 +98,11 @@ impl ActiveFaults {
             network_partition_id: 0,
             scripted_crash_points: scripted,
         }
+    }
+
+    /// Allows more crashes after the faults have ended.
+    pub fn allow_crashes(&mut self, count: u32) {
+        self.crashes_left = count;
     }
 
     /// Whether a node's disk is currently slow or full.
@@ -245,6 +255,14 @@ impl World {
         }
     }
 
+    /// Ends the faults of a node whose process has been terminated.
+    pub(super) fn forget_faults(&mut self, node: usize) {
+        let faults = &mut self.active_faults.nodes[node];
+        (faults.crash_cause, faults.has_disk_fault, faults.shutdown_started_us) = (None, false, None);
+        self.nodes[node].disk.restart_process();
+        self.clear_disk_faults(node);
+    }
+
     fn clear_disk_faults(&mut self, node: usize) {
         let sim_node = &mut self.nodes[node];
         (sim_node.delay_us_max, sim_node.slow_write_us, sim_node.is_wal_hung, sim_node.are_files_hung) =
@@ -304,6 +322,9 @@ impl World {
 
     /// Handles the unplanned exit of a process. Its machine may lose power as well.
     pub(super) fn on_node_crashed(&mut self, node: usize, reason: &str) -> Result<(), String> {
+        if self.handle_expected_exit(node, reason) {
+            return Ok(());
+        }
         // A node exits if it cannot store the cluster ID in its data directory. It is restarted once there is
         // free space.
         let is_full =
@@ -510,7 +531,7 @@ impl World {
     /// Starts the node, possibly with a different shard count, and possibly with a crash during startup.
     pub(super) fn start_node(&mut self, node: usize) -> Result<(), String> {
         // A mistake may be undone before the start that follows it.
-        if self.plan.incident.is_some() && self.nodes[node].is_up() {
+        if self.plan.incident.is_some() && self.nodes[node].is_up() || self.is_start_suppressed(node) {
             return Ok(());
         }
         if self.plan.has_resharding && self.phase == Phase::Work && self.rng.random_bool(0.25) {
@@ -552,7 +573,10 @@ impl World {
                 self.count("start refused");
                 self.check_destroyed_batches(node)
             }
-            Err(reason) => Err(format!("node {node} does not start: {reason}")),
+            Err(reason) => match self.handle_expected_exit(node, &reason) {
+                true => Ok(()),
+                false => Err(format!("node {node} does not start: {reason}")),
+            },
         }
     }
 

@@ -103,6 +103,8 @@ pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut emit: impl FnMu
                 }
             }
         }
+        // This shows that a node which leads nothing is alive.
+        PeerMessage::Leaders(events) if events.is_empty() => emit(encode_leaders(&events)),
         PeerMessage::Leaders(events) => {
             events.chunks(LEADERS_PER_FRAME_MAX).for_each(|events| emit(encode_leaders(events)));
         }

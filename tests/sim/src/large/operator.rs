@@ -1,0 +1,216 @@
+//! The operator of the large mode. The operator does not wait for one action before the next, and ignores the
+//! responses. After a round, the operator does only what the manual says. Part of the [`World`].
+
+use chronik_core_health::recovery::RecoveryRequest;
+use chronik_core_metadata::names::CONSUMER_OFFSETS;
+use chronik_core_metadata::requests::ControllerRequest;
+use chronik_core_metadata::snapshot::{PartitionView, Snapshot, TopicView};
+use chronik_core_shard::message::Request;
+use chronik_net_codec::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use chronik_net_codec::messages::create_topics_request::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use chronik_net_codec::messages::{UnregisterBrokerRequest, UpdateFeaturesRequest};
+use chronik_net_codec::tags;
+use chronik_tests::topics::str_bytes;
+use chronik_wal::types::{NodeId, RaftGroupId};
+use rand::Rng;
+use rand::seq::{IndexedRandom, SliceRandom};
+
+use super::machines::Role;
+use super::{Theme, partitions};
+use crate::setup::{node_id, node_number};
+use crate::world::World;
+
+/// The topics, each with its replication factor.
+const TOPICS: [(&str, i16); 4] = [("one", 1), ("two", 2), ("three", 3), ("five", 5)];
+
+/// Timeout of a request, which therefore cannot take effect in a later round.
+const TIMEOUT_MS: u32 = 1_000;
+
+/// Time after a round by which all nodes are up again, so that a partition without a leader will stay so.
+const PATIENCE_US: u64 = 10_000_000;
+
+impl World {
+    fn send_to_controller(&mut self, request: ControllerRequest) {
+        if let Some(target) = self.random_metadata_target() {
+            let request = Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS };
+            self.call(target.node, RaftGroupId::METADATA, request, None);
+        }
+    }
+
+    /// Takes a random action.
+    pub(super) fn operator_step(&mut self, snapshot: &Snapshot) {
+        let all = partitions(snapshot);
+        let damaged = self.large.damaged.filter(|_| self.rng.random_bool(0.5));
+        let focus = all.iter().find(|(.., view)| damaged.is_some_and(|(group, _)| group == view.group));
+        let Some(&(topic, index, view)) = focus.or_else(|| all.choose(&mut self.rng)) else { return };
+        let node = self.rng.random_range(0..self.plan.nodes);
+        match self.rng.random_range(0..20) {
+            0..7 => {
+                self.count("replicas changed");
+                let nodes =
+                    self.random_replicas(snapshot, topic, view, damaged.map(|(_, node)| node_id(node)));
+                self.reassign(topic, index, Some(nodes));
+            }
+            7 => {
+                self.count("reassignments cancelled");
+                let moving = all.iter().filter(|(.., view)| view.is_reassigning());
+                moving.for_each(|(topic, index, _)| self.reassign(topic, *index, None));
+            }
+            8 if damaged.is_none() && !topic.is_internal() => _ = self.delete_older_records(view),
+            9 if self.may_remove(node) => {
+                self.count("nodes drained");
+                self.large.machines[node].role = Role::Leaving;
+                let mark = tags::encode_draining_flag(node_id(node).0, true);
+                let request = AlterPartitionReassignmentsRequest::default()
+                    .with_unknown_tagged_field(tags::DRAINING, mark);
+                self.send_to_controller(ControllerRequest::Reassign(request));
+            }
+            10 | 11 => self.add_spare_node(),
+            12..15 => self.take_disks_away(node),
+            15..17 => self.bring_machine_back(),
+            17 => self.unregister_dead_node(),
+            18 | 19 => {
+                self.recover_partitions(snapshot, self.large.theme == Theme::LostDisks { is_unclean: true })
+            }
+            _ => {}
+        }
+    }
+
+    /// Chooses any number of replicas, often starting with those that the partition has, or with a `damaged` one.
+    fn random_replicas(
+        &mut self,
+        snapshot: &Snapshot,
+        topic: &TopicView,
+        view: &PartitionView,
+        damaged: Option<NodeId>,
+    ) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = snapshot.brokers.keys().copied().collect();
+        nodes.shuffle(&mut self.rng);
+        if self.rng.random() {
+            nodes.sort_by_key(|node| view.replica_on(*node).is_none());
+        }
+        nodes.sort_by_key(|node| Some(*node) != damaged);
+        let counts: &[usize] = if topic.is_internal() {
+            &[3]
+        } else if damaged.is_some() {
+            &[1, 1, 3, 5]
+        } else {
+            &[1, 2, 3, 3, 5]
+        };
+        nodes.truncate(*counts.choose(&mut self.rng).expect("a count"));
+        nodes
+    }
+
+    fn reassign(&mut self, topic: &TopicView, index: i32, nodes: Option<Vec<NodeId>>) {
+        tracing::info!(topic = &*topic.name, index, ?nodes, "the operator reassigns a partition");
+        let replicas = nodes.map(|nodes| nodes.into_iter().map(|node| node.0.into()).collect());
+        let partition = ReassignablePartition::default().with_partition_index(index).with_replicas(replicas);
+        let row = ReassignableTopic::default()
+            .with_name(str_bytes(&topic.name).into())
+            .with_partitions(vec![partition]);
+        let request =
+            AlterPartitionReassignmentsRequest::default().with_allow_replication_factor_change(true);
+        self.send_to_controller(ControllerRequest::Reassign(request.with_topics(vec![row])));
+    }
+
+    pub(super) fn unregister(&mut self, node: usize) {
+        tracing::info!(node = node + 1, "the operator unregisters a node");
+        let request = UnregisterBrokerRequest::default().with_broker_id(node_id(node).0.into());
+        self.send_to_controller(ControllerRequest::UnregisterBroker(request));
+    }
+
+    /// Recovers the partitions of the lost disks, or with `is_unclean` all that have no majority at the moment.
+    fn recover_partitions(&mut self, snapshot: &Snapshot, is_unclean: bool) {
+        let has_replica =
+            |node: &NodeId| partitions(snapshot).iter().any(|(.., view)| view.replica_on(*node).is_some());
+        let lost = self.large.affected.iter().filter(|node| !self.large.machines[**node].has_returned);
+        let dead_nodes: Vec<i32> =
+            lost.copied().map(node_id).filter(has_replica).map(|node| node.0).collect();
+        if !matches!(self.large.theme, Theme::LostDisks { .. }) || dead_nodes.is_empty() {
+            return;
+        }
+        let dead_nodes = if is_unclean { Vec::new() } else { dead_nodes };
+        self.request_recovery(dead_nodes);
+    }
+
+    fn request_recovery(&mut self, dead_nodes: Vec<i32>) {
+        let request = RecoveryRequest { partitions: Vec::new(), dead_nodes, accepts_loss: true };
+        let json = serde_json::to_vec(&request).expect("plain data");
+        let request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::RECOVERY, json.into());
+        self.send_to_controller(ControllerRequest::UpdateFeatures(request, 1));
+    }
+
+    /// Moves the replicas off the nodes that leave, and removes those that have none.
+    pub(super) fn continue_drains(&mut self, snapshot: &Snapshot) {
+        let roles: Vec<Role> = self.large.machines.iter().map(|machine| machine.role).collect();
+        let stays = |node: &NodeId| roles[node_number(*node)] == Role::Member;
+        let all = partitions(snapshot);
+        for (topic, index, view) in
+            all.iter().filter(|(.., view)| !view.target().iter().all(|one| stays(&one.node)))
+        {
+            let target: Vec<NodeId> = view.target().iter().map(|replica| replica.node).collect();
+            let mut nodes: Vec<NodeId> = snapshot.brokers.keys().copied().filter(stays).collect();
+            nodes.shuffle(&mut self.rng);
+            nodes.sort_by_key(|node| !target.contains(node));
+            nodes.truncate(target.len());
+            self.reassign(topic, *index, Some(nodes));
+        }
+        let is_drained = |node: usize| all.iter().all(|(.., view)| view.replica_on(node_id(node)).is_none());
+        for node in (0..roles.len()).filter(|node| roles[*node] == Role::Leaving && is_drained(*node)) {
+            match snapshot.brokers.contains_key(&node_id(node)) {
+                true => self.unregister(node),
+                false => self.retire(node),
+            }
+        }
+    }
+
+    /// Takes the next steps towards a settled cluster. Returns what is still missing.
+    pub(super) fn clean_up(&mut self, snapshot: &Snapshot) -> Option<String> {
+        if let Some(&(name, factor)) = TOPICS.iter().find(|(name, _)| snapshot.topic(name).is_none()) {
+            self.create_large_topic(name, factor);
+            return Some(format!("topic {name} is missing"));
+        }
+        if snapshot.topic(CONSUMER_OFFSETS).is_none() {
+            self.send_to_controller(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
+            return Some("the offsets topic is missing".to_owned());
+        }
+        let unsettled = partitions(snapshot).into_iter().find_map(|(topic, index, view)| {
+            Some(format!("{}-{index}: {}", topic.name, self.replica_mismatch(view)?))
+        });
+        if unsettled.is_some() {
+            self.recover_partitions(snapshot, false);
+            if self.large.theme == Theme::FlippedBit
+                && self.now_us() > self.large.stage_since_us + PATIENCE_US
+            {
+                self.request_recovery(Vec::new());
+            }
+        }
+        let recovery = snapshot.recoveries().next().map(|recovery| format!("{recovery:?} is not complete"));
+        self.settle_machines(snapshot).or(unsettled).or(recovery)
+    }
+
+    fn create_large_topic(&mut self, name: &str, factor: i16) {
+        let segment_ms = self.rng.random_range(200..1_500).to_string();
+        let throttled = if self.rng.random() { "*" } else { "" };
+        let configs = [
+            ("segment.ms", &*segment_ms),
+            ("min.insync.replicas", "1"),
+            ("follower.replication.throttled.replicas", throttled),
+        ];
+        let config = |(name, value)| {
+            CreatableTopicConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)))
+        };
+        let topic = CreatableTopic::default()
+            .with_name(str_bytes(name).into())
+            .with_num_partitions(2)
+            .with_replication_factor(factor)
+            .with_configs(configs.map(config).into());
+        self.send_to_controller(ControllerRequest::CreateTopics(
+            CreateTopicsRequest::default().with_topics(vec![topic]),
+        ));
+    }
+}

@@ -1,0 +1,163 @@
+//! Five nodes, of which none has every partition: no acknowledged record is lost when nodes return without their
+//! disks, when replicas are repaired, or when an operator changes a move that is running.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::server_binary;
+use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
+use chronik_tests::records::batch;
+use chronik_tests::store::list_offset;
+use chronik_tests::{lock, program};
+
+const SMALL_SEGMENTS: [(&str, &str); 1] = [("segment.bytes", "1048576")];
+
+fn start(name: &str) -> Cluster {
+    Cluster::start_with(name, Options::five_nodes().kafka("log.scrub.bytes.per.second", "0"))
+}
+
+fn oldest_segment(cluster: &Cluster, node: i32) -> PathBuf {
+    cluster.data_dir(node).join("data/t-0/00000000000000000000.log")
+}
+
+/// Creates `t` on nodes 1 to 3 with five records, each in a segment of its own.
+fn fill_segments(cluster: &mut Cluster) {
+    cluster.create_placed("t", &[&[1, 2, 3]], &SMALL_SEGMENTS);
+    let value = "x".repeat(600_000);
+    (0..5).for_each(|_| drop(cluster.produce("t", 0, &[&value])));
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
+        (1..=3).all(|node| cluster.data_dir(node).join(format!("data/t-0/{:020}.log", 4)).exists())
+    });
+}
+
+fn wait_for_problem(cluster: &mut Cluster, problem: &str) {
+    cluster.wait(problem, FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster health").1.contains(problem)
+    });
+}
+
+#[test]
+fn a_node_without_a_replica_says_that_it_is_not_the_leader() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("moved-away");
+    cluster.create_placed("t", &[&[1]], &[]);
+    cluster.reassign("t", &[2]);
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [2]);
+    // Node 1 has had a replica, and node 3 never has.
+    for mut connection in [1, 3].map(|node| cluster.connect(node)) {
+        let produced = connection.produce("t", 0, batch(&["a"])).unwrap().error;
+        let fetched = connection.fetch("t", 0, 0, 0).unwrap().error;
+        let codes = [produced.code(), fetched.code(), list_offset(&mut connection, "t", 0, -1).0];
+        assert_eq!(codes, [ErrorCode::NotLeaderOrFollower.code(); 3]);
+    }
+}
+
+#[test]
+fn an_unregistered_node_that_returns_empty_cannot_elect_a_replica_that_is_behind() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("unregistered");
+    cluster.create_placed("t", &[&[1, 2, 3]], &[]);
+    cluster.fill("t", 0, 100, 100);
+    cluster.stop(2);
+    cluster.fill("t", 0, 100, 100);
+    cluster.kill(3);
+    cluster.unregister(3);
+    cluster.wipe(3);
+    cluster.restart(3);
+    cluster.stop(1);
+    cluster.restart(2);
+    wait_for_problem(&mut cluster, "without a leader");
+    cluster.restart(1);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 200);
+}
+
+#[test]
+fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("idle-node");
+    cluster.create_placed("t", &[&[1, 2, 3]], &[]);
+    cluster.kill(3);
+    cluster.wipe(3);
+    cluster.restart(3);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+}
+
+#[test]
+fn a_corrupt_replica_that_stays_is_repaired_although_a_move_was_running() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("shrink-during-move");
+    cluster.allow_in_log("reading a segment failed");
+    fill_segments(&mut cluster);
+    [4, 1].into_iter().for_each(|node| _ = cluster.stop(node));
+    let file = fs::File::options().write(true).open(oldest_segment(&cluster, 1)).unwrap();
+    file.write_all_at(b"y", 300_000).unwrap();
+    cluster.restart(1);
+    cluster.reassign("t", &[1, 2, 4]);
+    cluster.reassign("t", &[1]);
+    cluster.wait("one replica is left", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [1]);
+    assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("refill");
+    fill_segments(&mut cluster);
+    (1..=3).for_each(|node| _ = cluster.stop(node));
+    for node in [1, 2] {
+        fs::remove_file(oldest_segment(&cluster, node)).unwrap();
+        let arguments = ["log", "repair", "--accept-loss", "--data-dir"];
+        program::run("log repair", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(node)));
+        cluster.spawn(node);
+    }
+    wait_for_problem(&mut cluster, "lack their oldest records");
+    cluster.restart(3);
+    cluster.run_command("cluster drain 3 --timeout 60");
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    for node in cluster.replicas("t", 0) {
+        cluster.run_command(&format!("cluster move-leader t 0 {node}"));
+        assert_eq!(cluster.readable("t"), 5, "node {node} leads");
+    }
+}
+
+#[test]
+fn nodes_that_start_before_their_disks_are_mounted_wait_for_them() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("late-disks");
+    cluster.allow_in_log("its data directory is empty");
+    cluster.create_placed("t", &[&[3, 4, 5], &[1, 4, 5], &[1, 2, 3]], &[]);
+    cluster.create_placed("cache", &[&[4]], &[]);
+    (0..3).for_each(|partition| cluster.fill("t", partition, 10, 100));
+    cluster.fill("cache", 0, 10, 100);
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("three partitions count as offline", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("3 offline")
+    });
+    let (code, problems) = cluster.try_command("cluster health");
+    assert!(code == Some(1) && problems.contains("cache-0, t-0, t-1"), "{problems}");
+
+    let unmounted = |cluster: &Cluster, node: i32| cluster.directory().join(format!("disk{node}"));
+    for node in [4, 5] {
+        fs::rename(cluster.data_dir(node), unmounted(&cluster, node)).unwrap();
+        cluster.spawn(node);
+    }
+    wait_for_problem(&mut cluster, "waits with an empty data directory");
+    for node in [4, 5] {
+        cluster.wait("the node says why it waits", FORMATION_TIMEOUT, |cluster| {
+            cluster.health(node).is_some_and(|health| health.reasons().concat().contains("mount the disk"))
+                && cluster.log(node).contains("mount the disk")
+        });
+    }
+    for node in [4, 5] {
+        cluster.stop(node);
+        cluster.wipe(node);
+        fs::rename(unmounted(&cluster, node), cluster.data_dir(node)).unwrap();
+        cluster.spawn(node);
+    }
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!((cluster.readable("t"), cluster.readable("cache")), (30, 10));
+}
