@@ -89,7 +89,7 @@ kinds! {
     PartialNetwork "partial_network" Degraded "allow connections between the raft ports of all nodes in both directions",
     DiskSlow "disk_slow" Degraded "check the node's disk, and its limits on I/O and CPU",
     UnderReplicated "under_replicated" Degraded "start the missing nodes, or wait until their replicas have caught up",
-    ReplicasDiffer "replicas_differ" Degraded "wait until the replicas are refilled; start their nodes, or remove those that are gone for good",
+    ReplicasDiffer "replicas_differ" Degraded "start the nodes that have the replicas, and wait for the refill; if one is gone for good, run `cluster recover-partitions --dead-nodes`",
     SegmentCorrupt "segment_corrupt" Degraded "wait for the repair, and check the disk",
     MirrorStalled "mirror_stalled" Degraded "check the source cluster and the connection to it",
     StoreProblem "store_problem" Warning "run `store check`",

@@ -27,6 +27,8 @@ pub enum RecoveryAction {
     KeepCopy,
     /// It starts again without records, because no copy survives.
     RestartEmpty,
+    /// It has a leader, and stops waiting for the older records that a dead node may have had.
+    KeepRepaired,
     /// It is left as it is, for a reason.
     Blocked,
     /// It needs another request, because this one has reached its limit.
@@ -52,6 +54,9 @@ pub struct PartitionRecovery {
     pub abandoned_nodes: Vec<i32>,
     /// The nodes that it is then copied to.
     pub replicas: Vec<i32>,
+    /// The nodes that have the files of an earlier replica, which may have more records. They are kept, but not used.
+    #[serde(default)]
+    pub nodes_with_earlier_files: Vec<i32>,
     /// Why it is blocked.
     pub reason: Option<String>,
 }

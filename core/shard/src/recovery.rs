@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - Once the metadata has the recovery, the earlier replicas exchange no message and accept no record.
-//! - They keep their files until the recovered replica leads, because another of them may have to be chosen.
+//! - They keep their files until the recovered replica leads and is verified, because another of them may have to be
+//!   chosen, or to repair it.
 
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
@@ -20,9 +21,27 @@ const RETRY_MS: u64 = 50;
 impl ShardContext {
     /// Returns whether a local replica is one of the earlier members of a partition that is being recovered.
     pub(crate) fn is_earlier_member(&self, key: PartitionKey, peer: PeerId) -> bool {
-        self.snapshot.awaited_recovery(key).is_some_and(|recovery| peer < recovery.peer)
-            && (self.snapshot.partition(&key.0, key.1))
-                .is_some_and(|view| view.replicas.contains(&Replica { node: self.node, peer }))
+        let Some(recovery) = self.snapshot.awaited_recovery(key) else { return false };
+        let Some(view) = self.snapshot.partition(&key.0, key.1) else { return false };
+        let is_local = |peer| view.replicas.contains(&Replica { node: self.node, peer });
+        // A partition that starts empty on this node replaces what the node has.
+        peer < recovery.peer && is_local(peer) && (recovery.source.is_some() || !is_local(recovery.peer))
+    }
+
+    /// Returns the other nodes that are up and have an earlier member of a partition that is being recovered. They can
+    /// repair the chosen copy.
+    pub(crate) fn surviving_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
+        let recovery = self.partition_key(group).and_then(|key| self.snapshot.awaited_recovery(key));
+        let view = self.partition_view(group).filter(|_| recovery.is_some_and(|one| one.source.is_some()));
+        let survives = |replica: &&Replica| {
+            replica.node != self.node
+                && self.nodes_up.contains(&replica.node)
+                && !self.snapshot.is_lost(**replica)
+        };
+        view.into_iter()
+            .flat_map(|view| view.replicas.iter().filter(survives))
+            .map(|replica| replica.node)
+            .collect()
     }
 
     /// Returns whether the local replica of a Raft group is such a member.
@@ -57,6 +76,8 @@ impl ShardContext {
             last_entry: (driver.term(group, last_index).unwrap_or(state.hard.term), last_index),
             start_offset: partition.log_start,
             end_offset: driver.log_end_offset(group).unwrap_or_default(),
+            awaited_nodes: self.nodes_with_older_records(group),
+            has_earlier_files: false,
             voters: voters.copied().map(PeerId).collect(),
             leads: self.leader_term(group).is_ok() && driver.is_quorum(group, is_counted) && !may_need_node,
         })
@@ -70,7 +91,10 @@ impl Shard {
             // A directory that is not the registered one cannot speak for the node's replicas.
             ReplicaMessage::Describe { .. } if !self.context.is_registered(&self.context.snapshot) => {}
             ReplicaMessage::Describe { survey, without } => {
-                let status = self.context.replica_status(group, without);
+                let mut status = self.context.replica_status(group, without);
+                if let ReplicaStatus::Intact(report) = &mut status {
+                    report.has_earlier_files = self.storage.has_replaced_dir(group);
+                }
                 let body = ReplicaMessage::Description { survey, group, status }.encode();
                 self.context.send_to_node(from, PeerMessage::Repair { group: RaftGroupId::METADATA, body });
             }
@@ -89,12 +113,15 @@ impl Shard {
     /// Makes each local replica that a recovery has chosen the only voter of its Raft group.
     pub(crate) fn continue_recovered_replicas(&mut self) {
         let snapshot = self.context.snapshot.clone();
-        for (key, recovery) in snapshot.recoveries().filter(|(_, recovery)| !recovery.is_refilling) {
+        for (key, recovery) in snapshot.recoveries() {
             let Some(view) = snapshot.partition(&key.0, key.1) else { continue };
             let (context, group) = (&mut self.context, view.group);
-            let Some(state) = context.driver.state(group) else { continue };
+            self.storage.keep_replaced_dirs(group, recovery.peer);
+            let Some(state) = context.driver.state(group).filter(|_| !recovery.is_refilling) else {
+                continue;
+            };
             let is_chosen = context.local_peer_id(view) == Some(recovery.peer)
-                && recovery.source.is_none_or(|source| source == state.peer);
+                && recovery.source.unwrap_or(recovery.peer) == state.peer;
             let has_continued = state.peer == recovery.peer && state.hard.term >= recovery.term;
             if !is_chosen || has_continued || !context.is_serving() {
                 continue;

@@ -11,6 +11,7 @@ use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::records::batch;
 use chronik_tests::store::list_offset;
+use chronik_tests::topics::delete_records;
 use chronik_tests::{lock, program};
 
 const SMALL_SEGMENTS: [(&str, &str); 1] = [("segment.bytes", "1048576")];
@@ -23,13 +24,18 @@ fn oldest_segment(cluster: &Cluster, node: i32) -> PathBuf {
     cluster.data_dir(node).join("data/t-0/00000000000000000000.log")
 }
 
-/// Creates `t` on nodes 1 to 3 with five records, each in a segment of its own.
-fn fill_segments(cluster: &mut Cluster) {
-    cluster.create_placed("t", &[&[1, 2, 3]], &SMALL_SEGMENTS);
+fn corrupt_oldest_segment(cluster: &Cluster, node: i32) {
+    let file = fs::File::options().write(true).open(oldest_segment(cluster, node)).unwrap();
+    file.write_all_at(b"y", 300_000).unwrap();
+}
+
+/// Creates `t` with five records, each in a segment of its own.
+fn fill_segments(cluster: &mut Cluster, nodes: &[i32]) {
+    cluster.create_placed("t", &[nodes], &SMALL_SEGMENTS);
     let value = "x".repeat(600_000);
     (0..5).for_each(|_| drop(cluster.produce("t", 0, &[&value])));
     cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
-        (1..=3).all(|node| cluster.data_dir(node).join(format!("data/t-0/{:020}.log", 4)).exists())
+        nodes.iter().all(|node| cluster.data_dir(*node).join(format!("data/t-0/{:020}.log", 4)).exists())
     });
 }
 
@@ -91,10 +97,9 @@ fn a_corrupt_replica_that_stays_is_repaired_although_a_move_was_running() {
     let _machine = lock::machine_shared();
     let mut cluster = start("shrink-during-move");
     cluster.allow_in_log("reading a segment failed");
-    fill_segments(&mut cluster);
+    fill_segments(&mut cluster, &[1, 2, 3]);
     [4, 1].into_iter().for_each(|node| _ = cluster.stop(node));
-    let file = fs::File::options().write(true).open(oldest_segment(&cluster, 1)).unwrap();
-    file.write_all_at(b"y", 300_000).unwrap();
+    corrupt_oldest_segment(&cluster, 1);
     cluster.restart(1);
     cluster.reassign("t", &[1, 2, 4]);
     cluster.reassign("t", &[1]);
@@ -102,11 +107,10 @@ fn a_corrupt_replica_that_stays_is_repaired_although_a_move_was_running() {
     assert_eq!(cluster.readable("t"), 5);
 }
 
-#[test]
-fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
-    let _machine = lock::machine_shared();
-    let mut cluster = start("refill");
-    fill_segments(&mut cluster);
+/// Starts a cluster in which `log repair` has cost nodes 1 and 2 the first record, and node 3, which has it, is down.
+fn start_repaired(name: &str) -> Cluster {
+    let mut cluster = start(name);
+    fill_segments(&mut cluster, &[1, 2, 3]);
     (1..=3).for_each(|node| _ = cluster.stop(node));
     for node in [1, 2] {
         fs::remove_file(oldest_segment(&cluster, node)).unwrap();
@@ -115,6 +119,13 @@ fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
         cluster.spawn(node);
     }
     wait_for_problem(&mut cluster, "lack their oldest records");
+    cluster
+}
+
+#[test]
+fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_repaired("refill");
     cluster.restart(3);
     cluster.run_command("cluster drain 3 --timeout 60");
     cluster.wait_healthy(FORMATION_TIMEOUT);
@@ -122,6 +133,88 @@ fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
         cluster.run_command(&format!("cluster move-leader t 0 {node}"));
         assert_eq!(cluster.readable("t"), 5, "node {node} leads");
     }
+}
+
+#[test]
+fn repaired_replicas_stop_waiting_for_a_node_that_is_named_as_dead() {
+    let _machine = lock::machine_shared();
+    for is_replaced in [true, false] {
+        let mut cluster = start_repaired("repaired-and-dead");
+        cluster.allow_in_log("its data directory is empty");
+        if is_replaced {
+            cluster.wipe(3);
+            cluster.spawn(3);
+        } else {
+            assert_eq!(cluster.try_command("cluster drain 3 --timeout 2").0, Some(1));
+        }
+        cluster.wait("the oldest records are given up", FORMATION_TIMEOUT, |cluster| {
+            cluster
+                .try_command("cluster recover-partitions --dead-nodes 3 --accept-loss")
+                .1
+                .contains("before offset 1")
+        });
+        if !is_replaced {
+            ["drain", "remove"]
+                .iter()
+                .for_each(|action| _ = cluster.run_command(&format!("cluster {action} 3 --timeout 40")));
+        }
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        assert_eq!(cluster.readable("t"), 4);
+    }
+}
+
+#[test]
+fn a_recovered_copy_is_repaired_from_the_other_survivors() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("corrupt-survivor");
+    cluster.allow_in_log("reading a segment failed");
+    fill_segments(&mut cluster, &[1, 2, 4, 5]);
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.stop(1);
+    corrupt_oldest_segment(&cluster, 1);
+    cluster.restart(1);
+    cluster.wait("the partition continues on the corrupt copy", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    [4, 5].into_iter().for_each(|node| cluster.spawn(node));
+    cluster.wait("it has its replicas again", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
+    });
+    assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn a_partial_copy_that_ends_before_its_log_start_is_not_continued() {
+    let _machine = lock::machine_shared();
+    let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "10000");
+    let mut cluster = Cluster::start_with("partial-copy", options);
+    let configs = [("segment.bytes", "3000000"), ("follower.replication.throttled.replicas", "*")];
+    cluster.create_placed("t", &[&[4]], &configs);
+    let value = "x".repeat(600_000);
+    (0..10).for_each(|_| drop(cluster.produce("t", 0, &[&value])));
+    // The log start is at the end of the second segment, which the new replica must copy from its beginning.
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
+        cluster.data_dir(4).join(format!("data/t-0/{:020}.log", 8)).exists()
+    });
+    delete_records(&mut cluster.connect(4), "t", 7);
+    cluster
+        .wait("the first segment is gone", FORMATION_TIMEOUT, |cluster| !oldest_segment(cluster, 4).exists());
+    cluster.reassign("t", &[1]);
+    cluster.wait("the copy has begun", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(1).contains("topic=\"t\" partition=0 start=7")
+    });
+    cluster.kill(4);
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4 --accept-loss")
+            .1
+            .contains("ALL RECORDS")
+    });
+    cluster.fill("t", 0, 2, 10);
+    assert_eq!(cluster.readable("t"), 2);
 }
 
 #[test]

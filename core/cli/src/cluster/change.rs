@@ -373,6 +373,12 @@ impl ClusterAdmin {
             let rows = response.responses.iter().flat_map(|topic| {
                 topic.partitions.iter().map(move |partition| (topic.name.to_string(), partition))
             });
+            // A recovered partition can be moved once its copy has been verified.
+            let is_recovering =
+                rows.clone().any(|(_, row)| row.error_code == ResponseError::ReassignmentInProgress.code());
+            if is_recovering && self.deadline.wait_for_next_poll() {
+                continue;
+            }
             // A topic that has been deleted meanwhile has nothing left to move.
             let unknown_topic_code = ResponseError::UnknownTopicOrPartition.code();
             let failed = rows.filter(|(_, row)| row.error_code != 0 && row.error_code != unknown_topic_code);

@@ -163,10 +163,9 @@ fn wait_for_leaders(
         pending.retain(|result| {
             let key = (&result.topic, result.partition);
             let found = view.partitions.binary_search_by(|one| (&one.topic, one.index).cmp(&key));
-            // The recovered replica is the only target until it leads.
+            // The ISR is empty until the recovered replica leads.
             found.map(|at| &view.partitions[at]).is_ok_and(|partition| {
                 partition.leader.is_none_or(|leader| !partition.in_sync.contains(&leader))
-                    || partition.is_reassigning() && partition.target().len() < result.replicas.len().min(2)
             })
         });
     }
@@ -179,11 +178,14 @@ fn name(result: &PartitionRecovery) -> String {
 
 fn row(result: &PartitionRecovery) -> Vec<String> {
     let list = |nodes: &[i32]| Vec::from_iter(nodes.iter().map(i32::to_string)).join(",");
+    let (start, end) = (result.start_offset, result.end_offset);
     let (kept, lost) = match result.action {
-        RecoveryAction::KeepCopy => (
-            format!("offsets {}..{}", result.start_offset, result.end_offset),
-            format!("any records from offset {} on", result.end_offset),
-        ),
+        RecoveryAction::KeepCopy => {
+            (format!("offsets {start}..{end}"), format!("any records from offset {end} on"))
+        }
+        RecoveryAction::KeepRepaired => {
+            (format!("offsets from {start} on"), format!("any records before offset {start}"))
+        }
         _ => ("nothing".to_owned(), "ALL RECORDS".to_owned()),
     };
     vec![
@@ -203,6 +205,8 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
     if !recovered.is_empty() {
         let header = ["PARTITION", "CONTINUES ON", "KEEPS", "MAY LOSE", "GIVES UP NODES", "NEW REPLICAS"];
         text = table(&header, &Vec::from_iter(recovered.iter().copied().map(row)));
+    }
+    if recovered.iter().any(|result| result.action != RecoveryAction::KeepRepaired) {
         warnings.push(
             "new records get the offsets of lost ones, so a group that had read further must be reset"
                 .to_owned(),
@@ -211,6 +215,15 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
             "a transaction whose marker is lost hangs: find it with `kafka-transactions find-hanging`"
                 .to_owned(),
         );
+    }
+    for result in recovered.iter().filter(|result| result.action != RecoveryAction::KeepRepaired) {
+        warnings.extend(result.nodes_with_earlier_files.iter().map(|node| {
+            format!(
+                "node {node} keeps an earlier copy of {} in a directory that ends in .replaced-stray; it may have more \
+                 records, which `log dump --records` reads",
+                name(result)
+            )
+        }));
     }
     let is_recovered = |topic: &str| recovered.iter().any(|result| result.topic == topic);
     let internal = INTERNAL_TOPICS.iter().filter(|(topic, _)| is_recovered(topic));

@@ -111,6 +111,14 @@ impl Controller {
                 Some(_) if recovered_count == RECOVERIES_PER_REQUEST_MAX => {
                     result.action = RecoveryAction::Deferred
                 }
+                Some(_) if result.action == RecoveryAction::KeepRepaired => {
+                    recovered_count += 1;
+                    for node in result.abandoned_nodes.iter().copied().map(NodeId) {
+                        let steps = abandon_replica(&state, one.key, node);
+                        state.apply_batch(&steps);
+                        commands.extend(steps);
+                    }
+                }
                 Some(node) => {
                     recovered_count += 1;
                     let nodes = result.replicas.iter().copied().map(NodeId).collect();
@@ -201,6 +209,10 @@ fn decide<'a>(
         let status = evidence.reports.get(&(one.partition.group, *node));
         matches!(status, Some(ReplicaStatus::Intact(report)) if report.last_entry.1.0 > 0)
     };
+    let has_earlier_files = |node: &&NodeId| {
+        let status = evidence.reports.get(&(one.partition.group, **node));
+        matches!(status, Some(ReplicaStatus::Intact(report)) if report.has_earlier_files)
+    };
     let nodes: BTreeSet<NodeId> = one.partition.replicas.iter().map(|replica| replica.node).collect();
     let mut result = PartitionRecovery {
         topic: one.topic.name.to_string(),
@@ -211,6 +223,7 @@ fn decide<'a>(
         end_offset: 0,
         abandoned_nodes: Vec::new(),
         replicas: Vec::new(),
+        nodes_with_earlier_files: nodes.iter().filter(has_earlier_files).map(|node| node.0).collect(),
         reason: None,
     };
     let is_in_store = snapshot.topic_by_id(&one.key.0).is_some_and(|view| has_objects(snapshot, view));
@@ -218,6 +231,13 @@ fn decide<'a>(
         Selection::NotNeeded => return None,
         Selection::Blocked(reason) => {
             return Some((PartitionRecovery { reason: Some(reason), ..result }, None));
+        }
+        Selection::Repaired(node, report, dead_nodes) => {
+            (result.action, result.node) = (RecoveryAction::KeepRepaired, Some(node.0));
+            (result.start_offset, result.end_offset) = (report.start_offset.0, report.end_offset.0);
+            result.abandoned_nodes = dead_nodes.iter().map(|node| node.0).collect();
+            result.replicas = one.partition.target().iter().map(|replica| replica.node.0).collect();
+            return Some((result, None));
         }
         // An empty log would reuse the offsets of the objects, and its retention would delete them (rule 37).
         Selection::NoCopy(_) if is_in_store => {
@@ -244,6 +264,24 @@ fn decide<'a>(
     result.replicas =
         if replicas.is_empty() { vec![node.0] } else { replicas.iter().map(|node| node.0).collect() };
     Some((result, source.map(|(_, report)| report)))
+}
+
+/// Returns the commands that replace a node's replica by a new one, for which no other replica waits.
+fn abandon_replica(
+    state: &MetadataState,
+    PartitionKey(id, partition): PartitionKey,
+    node: NodeId,
+) -> Vec<Command> {
+    let target = state.partition(&id, partition).map(Partition::target).unwrap_or_default();
+    let (new, mut renewed) = (Replica { node, peer: state.next_ids().1 }, target.clone());
+    let place = |replicas| Command::PlaceReplicas { id, partition, replicas };
+    if let Some(replica) = renewed.iter_mut().find(|replica| replica.node == node) {
+        *replica = new;
+        return vec![place(renewed)];
+    }
+    // The node is leaving the partition, so its new replica leaves too.
+    renewed.push(new);
+    vec![place(renewed), place(target)]
 }
 
 /// Returns whether the object store may have records of a topic.

@@ -27,6 +27,12 @@ pub struct ReplicaReport {
     pub voters: Vec<PeerId>,
     /// Whether it leads, and has a quorum and all records without the node that the request names.
     pub leads: bool,
+    /// The nodes that have, or may have, records before its log start offset.
+    #[serde(default)]
+    pub awaited_nodes: Vec<NodeId>,
+    /// Whether its node has set aside the files of the replica that it replaces.
+    #[serde(default)]
+    pub has_earlier_files: bool,
 }
 
 /// What a node has of a partition.

@@ -28,6 +28,8 @@ pub(crate) enum Selection<'a> {
     NotNeeded,
     Blocked(String),
     Copy(NodeId, &'a ReplicaReport),
+    /// The partition has a majority, but this replica waits for older records from these dead nodes.
+    Repaired(NodeId, &'a ReplicaReport, Vec<NodeId>),
     /// No record survives. A node may have an empty replica.
     NoCopy(Option<(NodeId, &'a ReplicaReport)>),
 }
@@ -58,13 +60,23 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
         None => intact.iter().any(|(_, candidate)| candidate.leads || can_be_elected(candidate, &intact)),
     };
     if will_lead {
-        return Selection::NotNeeded;
+        let awaits_dead_node = |(node, report): (NodeId, &'a ReplicaReport)| {
+            let is_dead = |other: &&NodeId| {
+                dead_nodes.contains(other) && holders.contains(other) && !live_nodes.contains(other)
+            };
+            let dead = Vec::from_iter(report.awaited_nodes.iter().filter(is_dead).copied());
+            (!dead.is_empty()).then_some(Selection::Repaired(node, report, dead))
+        };
+        intact.sort_by_key(|(_, report)| report.start_offset);
+        return intact.into_iter().find_map(awaits_dead_node).unwrap_or(Selection::NotNeeded);
     }
     if let Some(node) = silent {
         return Selection::Blocked(format!(
             "node {node} is up, but has not described its replica: try again, or upgrade that node"
         ));
     }
+    // A new replica may not have caught up with its log start. It would hide the records that follow its end.
+    intact.retain(|(_, report)| report.start_offset <= report.end_offset);
     let best =
         intact.iter().copied().max_by_key(|(node, one)| (one.last_entry, Reverse((one.start_offset, *node))));
     let copy = best.filter(|(_, report)| report.last_entry.1 > RaftIndex(0));

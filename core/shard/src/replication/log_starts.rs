@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::membership::ReplicaMessage;
+use chronik_core_metadata::snapshot::PartitionView;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_wal::entry::{EntryKind, LogEntry};
 use chronik_wal::planted::InternalBug;
@@ -81,7 +82,17 @@ impl ShardContext {
         let replicas = self.partition_view(partition.group).into_iter().flat_map(|view| &*view.replicas);
         let others =
             replicas.filter(|replica| replica.node != self.node && !partition.gone.contains(&replica.peer));
-        others.map(|replica| (*replica, reported.and_then(|all| all.get(&replica.peer)).copied())).collect()
+        let with_offsets =
+            others.map(|replica| (*replica, reported.and_then(|all| all.get(&replica.peer)).copied()));
+        // Nobody waits for a new replica that has not caught up.
+        let is_new = |replica: &Replica| {
+            self.partition_view(partition.group).is_some_and(|view| view.adding.contains(replica))
+                && self
+                    .driver
+                    .configuration(partition.group)
+                    .is_some_and(|one| !one.voters.contains(&replica.peer.0))
+        };
+        with_offsets.filter(|(replica, offsets)| offsets.is_some() || !is_new(replica)).collect()
     }
 
     /// Returns the replicas that have records before those of the local one, each with its log start offset.
@@ -106,9 +117,17 @@ impl ShardContext {
         others.iter().any(|(replica, offsets)| offsets.is_none() && is_awaited(replica.node))
     }
 
+    /// Returns the nodes whose replicas have, or may have, records before those of the local one.
+    pub(crate) fn nodes_with_older_records(&self, group: RaftGroupId) -> Vec<NodeId> {
+        let others = self.suspect(group).map(|partition| self.other_replicas(partition)).unwrap_or_default();
+        let silent =
+            others.into_iter().filter(|(_, offsets)| offsets.is_none()).map(|(replica, _)| replica.node);
+        silent.chain(self.fuller_replicas(group).into_iter().map(|(_, node)| node)).collect()
+    }
+
     /// Returns whether another replica has, or may have, records before those of the local one.
     pub(crate) fn may_lack_records(&self, group: RaftGroupId) -> bool {
-        self.awaits_offsets(group, |_| true) || self.fuller_replica(group).is_some()
+        !self.nodes_with_older_records(group).is_empty()
     }
 
     /// Returns whether clients must not be told where the local log starts. They do not wait for a node to be upgraded.
@@ -153,12 +172,13 @@ impl Replication {
 
     /// Sends a suspect's offsets to the other replicas, and requests theirs.
     pub(crate) fn compare_log_start(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let Some(others) = context.suspect(group).map(|partition| context.other_replicas(partition)) else {
+        let nodes = |view: &PartitionView| Vec::from_iter(view.nodes().filter(|node| *node != context.node));
+        let Some(others) = context.suspect(group).and(context.partition_view(group)).map(nodes) else {
             context.log_starts.suspects.remove(&group);
             return;
         };
         context.log_starts.suspects.insert(group, REPEAT_AFTER_S);
-        others.iter().for_each(|(replica, _)| context.send_offsets(replica.node, group, true));
+        others.into_iter().for_each(|node| context.send_offsets(node, group, true));
     }
 
     /// Handles the offsets that another replica has sent.

@@ -289,6 +289,11 @@ impl Replication {
                 return;
             }
         }
+        let has_survivors = step == Step::Reached && !context.surviving_nodes(group).is_empty();
+        if has_survivors && !context.verify_retained_replica(group, target) {
+            round.made_progress = true;
+            return;
+        }
         // A cancelled addition is still listed as one, but its copy leaves too.
         let is_new_copy =
             |added: &Replica| target.contains(added) || InternalBug::CancelledCopyCounts.is_planted();

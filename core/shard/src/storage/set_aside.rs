@@ -2,13 +2,14 @@
 //!
 //! Invariant: they stay until the replacement is complete or the topic is deleted. If the disk cannot hold both
 //! copies, only those records are freed that the successor has received, which its leader has read and verified.
-//! Records that the successor lacks stay until a user's retention or DeleteRecords has passed them.
+//! Records that the successor lacks stay until a user's retention or DeleteRecords has passed them. If the partition is
+//! recovered meanwhile, they stay for good, because it may continue from a copy that has fewer records.
 
 use std::path::PathBuf;
 
 use chronik_wal::entry::EntryKind;
 use chronik_wal::partition::ReplacedReplicaDir;
-use chronik_wal::types::KafkaOffset;
+use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId};
 use uuid::Uuid;
 
 use super::Storage;
@@ -82,6 +83,21 @@ impl Storage {
             missing_below,
             is_checked: false,
         });
+    }
+
+    /// Returns whether the files of one of a partition's replicas are set aside for a successor that is incomplete.
+    pub(crate) fn has_replaced_dir(&self, group: RaftGroupId) -> bool {
+        self.replaced_dirs.0.iter().any(|directory| directory.files.group == group)
+    }
+
+    /// Leaves the directories to the operator that were set aside before the recovery which has assigned `peer`.
+    pub(crate) fn keep_replaced_dirs(&mut self, group: RaftGroupId, peer: PeerId) {
+        let is_older = |one: &mut TrackedReplacedDir| one.files.group == group && one.files.successor < peer;
+        for directory in self.replaced_dirs.0.extract_if(.., is_older) {
+            tracing::warn!(path = %directory.files.path.display(),
+                "the files of an earlier replica are kept, and may have records that the recovered partition lacks"
+            );
+        }
     }
 
     /// Removes what is no longer needed. Called every second.

@@ -176,7 +176,7 @@ fn recovered_partitions(
     let results: Vec<PartitionRecovery> =
         serde_json::from_slice(response.unknown_tagged_fields.get(&tags::RECOVERY)?).ok()?;
     let is_recovered = |one: &&PartitionRecovery| {
-        request.accepts_loss && matches!(one.action, RecoveryAction::KeepCopy | RecoveryAction::RestartEmpty)
+        request.accepts_loss && !matches!(one.action, RecoveryAction::Blocked | RecoveryAction::Deferred)
     };
     let item = |one: &PartitionRecovery| {
         format!("{} {} at offset {}", quoted(&one.topic), one.partition, one.end_offset)

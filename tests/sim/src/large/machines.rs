@@ -240,6 +240,8 @@ impl World {
             let is_registered = directory == Some(self.nodes[node].directory_id);
             let is_dead = machine.is_off && machine.unmounted.is_none();
             match machine.role {
+                // Its registration was still on its way when it was drained.
+                Role::Spare if directory.is_some() => machine.role = Role::Leaving,
                 Role::Spare => continue,
                 Role::Leaving => {}
                 Role::Member if is_dead && members > MEMBERS_MIN && self.rng.random() => {

@@ -338,7 +338,7 @@ fn plan_partition(
         .ok_or_else(|| unknown(format!("Unable to find partition {name}:{index}.")))?;
     if state.awaits_recovery(PartitionKey(existing_topic.id, index)) {
         let message = format!(
-            "Partition {name}:{index} is being recovered, and can be reassigned once it has a leader."
+            "Partition {name}:{index} is being recovered, and can be reassigned once it has a verified leader."
         );
         return Err(EntryError::new(ResponseError::ReassignmentInProgress, message));
     }

@@ -271,7 +271,7 @@ impl Storage {
         };
         let reachable =
             partition.members.iter().filter_map(|member| context.reachable_node(group, member.peer));
-        let others = reachable.filter(|node| {
+        let others = reachable.chain(context.surviving_nodes(group)).filter(|node| {
             !context.has_protocol_version_below(*node, SELF_REPAIR_FROM)
                 && !context.health.silent_nodes.contains(node)
         });

@@ -34,7 +34,8 @@ fn leaders_round_trip_and_long_lists_are_split() {
         other => panic!("{other:?}"),
     });
     assert!(decoded.eq(many));
-    assert!(frames(PeerMessage::Leaders(Vec::new()), 1).is_empty());
+    let [empty] = <[Frame; 1]>::try_from(frames(PeerMessage::Leaders(Vec::new()), 1)).unwrap();
+    assert!(matches!(decode(empty), Ok(PeerMessage::Leaders(events)) if events.is_empty()));
 }
 
 #[test]
