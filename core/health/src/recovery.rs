@@ -29,6 +29,8 @@ pub enum RecoveryAction {
     RestartEmpty,
     /// It has a leader, and stops waiting for the older records that a dead node may have had.
     KeepRepaired,
+    /// Its only copy is corrupt, and it continues from that copy once `log repair` has been run on it.
+    AwaitsRepair,
     /// It is left as it is, for a reason.
     Blocked,
     /// It needs another request, because this one has reached its limit.
@@ -57,7 +59,10 @@ pub struct PartitionRecovery {
     /// The nodes that have the files of an earlier replica, which may have more records. They are kept, but not used.
     #[serde(default)]
     pub nodes_with_earlier_files: Vec<i32>,
-    /// Why it is blocked.
+    /// Whether a replica that is given up has, or may have, records before the start offset.
+    #[serde(default)]
+    pub may_lack_oldest: bool,
+    /// Why it is blocked, or what it waits for.
     pub reason: Option<String>,
 }
 

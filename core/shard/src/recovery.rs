@@ -28,11 +28,16 @@ impl ShardContext {
         peer < recovery.peer && is_local(peer) && (recovery.source.is_some() || !is_local(recovery.peer))
     }
 
+    /// Returns whether a partition is being recovered from a copy, which must be verified before any other is given up.
+    pub(crate) fn is_continuing_a_copy(&self, group: RaftGroupId) -> bool {
+        let recovery = self.partition_key(group).and_then(|key| self.snapshot.awaited_recovery(key));
+        recovery.is_some_and(|recovery| recovery.source.is_some())
+    }
+
     /// Returns the other nodes that are up and have an earlier member of a partition that is being recovered. They can
     /// repair the chosen copy.
     pub(crate) fn surviving_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
-        let recovery = self.partition_key(group).and_then(|key| self.snapshot.awaited_recovery(key));
-        let view = self.partition_view(group).filter(|_| recovery.is_some_and(|one| one.source.is_some()));
+        let view = self.partition_view(group).filter(|_| self.is_continuing_a_copy(group));
         let survives = |replica: &&Replica| {
             replica.node != self.node
                 && self.nodes_up.contains(&replica.node)
@@ -121,7 +126,8 @@ impl Shard {
                 continue;
             };
             let is_chosen = context.local_peer_id(view) == Some(recovery.peer)
-                && recovery.source.unwrap_or(recovery.peer) == state.peer;
+                && [recovery.source, Some(recovery.peer)].contains(&Some(state.peer))
+                && !context.lost_files.contains_key(&group);
             let has_continued = state.peer == recovery.peer && state.hard.term >= recovery.term;
             if !is_chosen || has_continued || !context.is_serving() {
                 continue;

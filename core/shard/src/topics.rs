@@ -168,16 +168,14 @@ impl Shard {
         let Ok(index) = usize::try_from(partition_index) else { return };
         let Some(partition) = view.partitions.get(index) else { return };
         let (group, own_peer) = (partition.group, self.context.local_peer_id(partition));
-        if own_peer.is_some() && self.context.corrupt.get(&group).map(|corrupt| corrupt.peer) == own_peer {
+        let key = PartitionKey(topic.id, partition_index);
+        let is_kept = |peer| Some(peer) == own_peer || self.context.is_earlier_member(key, peer);
+        if self.context.corrupt.get(&group).is_some_and(|corrupt| is_kept(corrupt.peer)) {
             // Only other replicas changed. This corrupt replica waits for a new peer id: it has lost its log
             // and its vote, so it must not restart under the old id.
             return;
         }
-        let current_peer = self.context.driver.state(group).map(|state| state.peer);
-        let key = PartitionKey(topic.id, partition_index);
-        if current_peer
-            .is_some_and(|peer| Some(peer) == own_peer || self.context.is_earlier_member(key, peer))
-        {
+        if self.context.driver.state(group).is_some_and(|state| is_kept(state.peer)) {
             self.context.apply_assignment(group, partition.replicas.to_vec());
             self.replication.drive_membership(&mut self.context, group);
             self.replication.recheck_preferred_leader(&self.context, group);

@@ -120,7 +120,7 @@ fn has_direct_writes(broker: &Broker) -> bool {
         command.args(["log", "dump"]).arg(broker.data_dir().join(format!("wal/{shard}")));
         run("log dump", &mut command).contains("\n  placed group ")
     };
-    dump(0) | dump(1)
+    (0..chronik_tests::broker::Options::default().shards).any(dump)
 }
 
 /// Sends values `first`, `first + 1`, … with [`IN_FLIGHT_REQUESTS`] requests in flight until the connection breaks.

@@ -39,6 +39,11 @@ fn fill_segments(cluster: &mut Cluster, nodes: &[i32]) {
     });
 }
 
+fn repair_log(cluster: &Cluster, node: i32) {
+    let arguments = ["log", "repair", "--accept-loss", "--data-dir"];
+    program::run("log repair", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(node)));
+}
+
 fn wait_for_problem(cluster: &mut Cluster, problem: &str) {
     cluster.wait(problem, FORMATION_TIMEOUT, |cluster| {
         cluster.try_command("cluster health").1.contains(problem)
@@ -114,8 +119,7 @@ fn start_repaired(name: &str) -> Cluster {
     (1..=3).for_each(|node| _ = cluster.stop(node));
     for node in [1, 2] {
         fs::remove_file(oldest_segment(&cluster, node)).unwrap();
-        let arguments = ["log", "repair", "--accept-loss", "--data-dir"];
-        program::run("log repair", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(node)));
+        repair_log(&cluster, node);
         cluster.spawn(node);
     }
     wait_for_problem(&mut cluster, "lack their oldest records");
@@ -184,6 +188,44 @@ fn a_recovered_copy_is_repaired_from_the_other_survivors() {
         cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
     });
     assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn a_corrupt_sole_survivor_continues_after_log_repair() {
+    let _machine = lock::machine_shared();
+    for is_found_at_startup in [true, false] {
+        let mut cluster = start("corrupt-sole-survivor");
+        ["reading a segment failed", "is corrupt"].into_iter().for_each(|error| cluster.allow_in_log(error));
+        fill_segments(&mut cluster, &[3, 4, 5]);
+        cluster.stop(3);
+        [4, 5].into_iter().for_each(|node| cluster.kill(node));
+        let second = cluster.data_dir(3).join(format!("data/t-0/{:020}.log", 1));
+        match is_found_at_startup {
+            true => fs::remove_file(second).unwrap(),
+            false => {
+                fs::File::options().write(true).open(second).unwrap().write_all_at(b"y", 300_000).unwrap()
+            }
+        }
+        cluster.restart(3);
+        let expected = if is_found_at_startup { "log repair" } else { "recovered 1" };
+        cluster.wait("the copy is chosen", FORMATION_TIMEOUT, |cluster| {
+            cluster
+                .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+                .1
+                .contains(expected)
+        });
+        cluster.wait("its node knows that", FORMATION_TIMEOUT, |cluster| {
+            cluster.view(3).is_some_and(|view| view.topics["t"][&0].epoch > 1_000)
+        });
+        cluster.stop(3);
+        repair_log(&cluster, 3);
+        cluster.restart(3);
+        cluster.wait("it has three replicas again", FORMATION_TIMEOUT, |cluster| {
+            cluster.replicas("t", 0) == [1, 2, 3]
+        });
+        cluster.fill("t", 0, 2, 10);
+        assert_eq!(cluster.readable("t"), 3, "{is_found_at_startup}");
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! The active controller decides and acts. This command says what may be lost, and waits for the leaders.
 //! Invariant: nothing is changed without `--accept-loss`.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -91,6 +92,12 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     let mut client = Client::new(&access::from_args(client)?);
     let timeout = Duration::from_secs(timeout_secs);
     let (deadline, mut run, mut error) = (Deadline::after(timeout), RecoveryRun::new(args.request()), None);
+    let preview = RecoveryRequest { accepts_loss: false, ..args.request() };
+    let planned = if args.accept_loss {
+        send(&mut client, &preview, Deadline::after(timeout.min(RETRY_TIME)))?
+    } else {
+        Vec::new()
+    };
     while let Some(request) = run.next_request().filter(|_| error.is_none()) {
         match send(&mut client, &request, Deadline::after(timeout.min(RETRY_TIME))) {
             Ok(results) => run.on_response(results),
@@ -101,6 +108,18 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
             }
         }
     }
+    // If a response is lost with its controller, the retry finds nothing to do for the partitions that it has recovered.
+    let reported = BTreeSet::from_iter(run.results.iter().map(name));
+    let is_unreported =
+        |result: &PartitionRecovery| is_recovered(result) && !reported.contains(&name(result));
+    let unreported = Vec::from_iter(planned.into_iter().filter(is_unreported));
+    if !unreported.is_empty() {
+        let count = unreported.len();
+        print_progress(&format!(
+            "{count} partition(s) are listed as planned, because no response has their result"
+        ));
+    }
+    run.results.extend(unreported);
     run.results.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
     if args.accept_loss && error.is_none() {
         error =
@@ -147,8 +166,7 @@ fn wait_for_leaders(
     results: &[PartitionRecovery],
     deadline: Deadline,
 ) -> Result<(), Failure> {
-    let mut pending: Vec<&PartitionRecovery> =
-        results.iter().filter(|result| result.node.is_some()).collect();
+    let mut pending: Vec<&PartitionRecovery> = results.iter().filter(|result| is_recovered(result)).collect();
     if !pending.is_empty() {
         print_progress(&format!("waiting for the leaders of {} partition(s)", pending.len()));
     }
@@ -172,6 +190,10 @@ fn wait_for_leaders(
     Ok(())
 }
 
+fn is_recovered(result: &PartitionRecovery) -> bool {
+    result.reason.is_none()
+}
+
 fn name(result: &PartitionRecovery) -> String {
     format!("{}-{}", result.topic, result.partition)
 }
@@ -180,6 +202,10 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
     let list = |nodes: &[i32]| Vec::from_iter(nodes.iter().map(i32::to_string)).join(",");
     let (start, end) = (result.start_offset, result.end_offset);
     let (kept, lost) = match result.action {
+        RecoveryAction::KeepCopy if result.may_lack_oldest => (
+            format!("offsets {start}..{end}"),
+            format!("any records before offset {start}, and from offset {end} on"),
+        ),
         RecoveryAction::KeepCopy => {
             (format!("offsets {start}..{end}"), format!("any records from offset {end} on"))
         }
@@ -199,7 +225,7 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
 }
 
 fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: Option<String>) -> Outcome {
-    let (recovered, blocked): (Vec<_>, Vec<_>) = results.iter().partition(|result| result.node.is_some());
+    let (recovered, blocked): (Vec<_>, Vec<_>) = results.iter().partition(|result| is_recovered(result));
     let mut warnings = Vec::new();
     let mut text = String::new();
     if !recovered.is_empty() {
@@ -209,6 +235,10 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
     if recovered.iter().any(|result| result.action != RecoveryAction::KeepRepaired) {
         warnings.push(
             "new records get the offsets of lost ones, so a group that had read further must be reset"
+                .to_owned(),
+        );
+        warnings.push(
+            "switch off the nodes that are given up: a frozen or isolated one may still accept records"
                 .to_owned(),
         );
         warnings.push(
@@ -225,14 +255,14 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
             )
         }));
     }
-    let is_recovered = |topic: &str| recovered.iter().any(|result| result.topic == topic);
-    let internal = INTERNAL_TOPICS.iter().filter(|(topic, _)| is_recovered(topic));
+    let has_loss = |topic: &str| recovered.iter().any(|result| result.topic == topic);
+    let internal = INTERNAL_TOPICS.iter().filter(|(topic, _)| has_loss(topic));
     warnings.extend(internal.map(|(topic, effect)| format!("{topic}: {effect}")));
     warnings.iter().for_each(|warning| _ = writeln!(text, "warning: {warning}"));
     for result in &blocked {
         _ = writeln!(
             text,
-            "{} cannot be recovered: {}",
+            "{} stays offline: {}",
             name(result),
             result.reason.as_deref().unwrap_or_default()
         );
@@ -243,7 +273,7 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
         _ if results.is_empty() => {
             "nothing to recover: every selected partition has a leader, or can elect one".to_owned()
         }
-        _ if recovered.is_empty() => "nothing was changed".to_owned(),
+        _ if recovered.is_empty() => "no partition was recovered".to_owned(),
         (None, true) => {
             format!("recovered {counts}; `cluster health` shows when they have all their replicas again")
         }

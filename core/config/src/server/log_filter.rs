@@ -206,7 +206,8 @@ mod tests {
         let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.lock")).unwrap();
         let logging = lock.split("\nname = \"").filter(|package| package.contains("\n \"tracing\","));
         let names = logging.filter_map(|package| package.split('"').next());
-        let chronik_crates: Vec<&str> = names.filter(|name| name.starts_with("chronik-")).collect();
+        let chronik_crates: Vec<&str> =
+            names.filter(|name| name.starts_with("chronik-") && *name != "chronik-sim").collect();
         assert!(chronik_crates.contains(&"chronik-security"), "{chronik_crates:?}");
         for name in chronik_crates.iter().map(|name| name.replace('-', "_")) {
             assert_eq!(check(&format!("{name},{name}::module=debug")), Ok(()));

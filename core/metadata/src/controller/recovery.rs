@@ -2,7 +2,7 @@
 //! directory which an empty one wants to replace (core/docs/safety.md, rules 8 and 27). All items are internal.
 //!
 //! ```text
-//! request ─▶ survey of the replicas ─▶ mark, and one new replica as the target ─▶ it takes over the chosen log and leads
+//! request ─▶ survey of the replicas ─▶ mark, and one new replica as the target ─▶ it takes over the chosen log, leads and verifies it
 //!         ─▶ it reports the reassignment as complete ─▶ the other replicas are added ─▶ the mark is cleared
 //! ```
 //! Invariant: until the new replica leads, the earlier ones keep their files, so another of them can be chosen.
@@ -13,14 +13,14 @@ use std::sync::Arc;
 use chronik_core_health::recovery::{
     PartitionRecovery, RECOVERIES_PER_REQUEST_MAX, RecoveryAction, RecoveryRequest,
 };
-use chronik_wal_format::types::{NodeId, RaftGroupId, Term};
+use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId, Term};
 
 use super::reassign::{replica_count, with_peer_ids};
 use super::{Controller, Plan};
 use crate::balancer::PartitionKey;
 use crate::command::{Command, Replica, RequestId};
 use crate::membership::selection::{Evidence, Selection, select};
-use crate::membership::{Recovery, ReplicaReport, ReplicaReports, ReplicaStatus, is_replaced};
+use crate::membership::{Recovery, ReplicaReports, ReplicaStatus, is_replaced};
 use crate::snapshot::{Snapshot, TopicView};
 use crate::state::{MetadataState, Partition, Topic};
 use crate::store::StoreChange;
@@ -111,6 +111,12 @@ impl Controller {
                 Some(_) if recovered_count == RECOVERIES_PER_REQUEST_MAX => {
                     result.action = RecoveryAction::Deferred
                 }
+                Some(node)
+                    if result.action == RecoveryAction::AwaitsRepair
+                        && evidence.awaited.is_some_and(|earlier| {
+                            earlier.source.is_some()
+                                && one.partition.target().iter().all(|one| one.node == node)
+                        }) => {}
                 Some(_) if result.action == RecoveryAction::KeepRepaired => {
                     recovered_count += 1;
                     for node in result.abandoned_nodes.iter().copied().map(NodeId) {
@@ -123,8 +129,7 @@ impl Controller {
                     recovered_count += 1;
                     let nodes = result.replicas.iter().copied().map(NodeId).collect();
                     let term = recovery_term(&one, &evidence, snapshot);
-                    let mut begin =
-                        state.begin_recovery(one.key, (node, source.map(|one| one.peer)), term, nodes);
+                    let mut begin = state.begin_recovery(one.key, (node, source), term, nodes);
                     begin.extend(state.announce_loss(&one.topic.name));
                     assert!(
                         state.apply_batch(&begin).iter().all(Result::is_ok),
@@ -199,16 +204,12 @@ fn holders(state: &MetadataState, partition: &Partition) -> BTreeSet<NodeId> {
 }
 
 /// Returns what happens to a partition, and the replica that it continues from. Returns `None` if it needs no recovery.
-fn decide<'a>(
+fn decide(
     one: &Selected<'_>,
-    evidence: &Evidence<'a>,
+    evidence: &Evidence<'_>,
     snapshot: &Snapshot,
     substitutes: &mut Substitutes<'_>,
-) -> Option<(PartitionRecovery, Option<&'a ReplicaReport>)> {
-    let is_intact = |node: &NodeId| {
-        let status = evidence.reports.get(&(one.partition.group, *node));
-        matches!(status, Some(ReplicaStatus::Intact(report)) if report.last_entry.1.0 > 0)
-    };
+) -> Option<(PartitionRecovery, Option<PeerId>)> {
     let has_earlier_files = |node: &&NodeId| {
         let status = evidence.reports.get(&(one.partition.group, **node));
         matches!(status, Some(ReplicaStatus::Intact(report)) if report.has_earlier_files)
@@ -224,6 +225,7 @@ fn decide<'a>(
         abandoned_nodes: Vec::new(),
         replicas: Vec::new(),
         nodes_with_earlier_files: nodes.iter().filter(has_earlier_files).map(|node| node.0).collect(),
+        may_lack_oldest: false,
         reason: None,
     };
     let is_in_store = snapshot.topic_by_id(&one.key.0).is_some_and(|view| has_objects(snapshot, view));
@@ -245,8 +247,22 @@ fn decide<'a>(
                           and delete the topic here";
             return Some((PartitionRecovery { reason: Some(reason.to_owned()), ..result }, None));
         }
-        Selection::NoCopy(empty) => (RecoveryAction::RestartEmpty, empty),
-        Selection::Copy(node, report) => (RecoveryAction::KeepCopy, Some((node, report))),
+        Selection::NoCopy(empty) => {
+            (RecoveryAction::RestartEmpty, empty.map(|(node, report)| (node, report.peer)))
+        }
+        Selection::Copy(node, report) => {
+            (result.start_offset, result.end_offset) = (report.start_offset.0, report.end_offset.0);
+            result.may_lack_oldest = !report.awaited_nodes.is_empty();
+            (RecoveryAction::KeepCopy, Some((node, report.peer)))
+        }
+        Selection::Corrupt(node) => {
+            result.reason = Some(format!(
+                "its only copy is corrupt: once the loss is accepted here, stop node {node}, run `log repair --accept-loss` \
+                 on its data directory, and start it"
+            ));
+            let on_node = one.partition.replicas.iter().filter(|replica| replica.node == node);
+            (RecoveryAction::AwaitsRepair, on_node.map(|replica| (node, replica.peer)).max())
+        }
     };
     let target = || one.partition.target().iter().map(|replica| replica.node).collect();
     let wanted: Vec<NodeId> = evidence.awaited.map_or_else(target, |earlier| earlier.nodes.clone());
@@ -256,14 +272,15 @@ fn decide<'a>(
         let reason = "no node can take the partition: every node that is up is drained or has a full disk";
         return Some((PartitionRecovery { reason: Some(reason.to_owned()), ..result }, None));
     };
-    if let Some((_, report)) = source {
-        (result.start_offset, result.end_offset) = (report.start_offset.0, report.end_offset.0);
-    }
     (result.action, result.node) = (action, Some(node.0));
-    result.abandoned_nodes = nodes.iter().filter(|node| !is_intact(node)).map(|node| node.0).collect();
+    result.abandoned_nodes = nodes
+        .iter()
+        .filter(|node| !evidence.live_nodes.contains(node) || !evidence.holders.contains(node))
+        .map(|node| node.0)
+        .collect();
     result.replicas =
         if replicas.is_empty() { vec![node.0] } else { replicas.iter().map(|node| node.0).collect() };
-    Some((result, source.map(|(_, report)| report)))
+    Some((result, source.map(|(_, peer)| peer)))
 }
 
 /// Returns the commands that replace a node's replica by a new one, for which no other replica waits.

@@ -30,13 +30,15 @@ pub(crate) enum Selection<'a> {
     Copy(NodeId, &'a ReplicaReport),
     /// The partition has a majority, but this replica waits for older records from these dead nodes.
     Repaired(NodeId, &'a ReplicaReport, Vec<NodeId>),
+    /// The only copy is corrupt.
+    Corrupt(NodeId),
     /// No record survives. A node may have an empty replica.
     NoCopy(Option<(NodeId, &'a ReplicaReport)>),
 }
 
 pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
     let Evidence { partition, holders, live_nodes, dead_nodes, reports, awaited } = evidence;
-    let (mut intact, mut corrupt, mut silent) = (Vec::new(), None, None);
+    let (mut intact, mut corrupt, mut silent) = (Vec::new(), Vec::new(), None);
     for node in holders.intersection(live_nodes).copied() {
         match reports.get(&(partition.group, node)) {
             Some(ReplicaStatus::Intact(report))
@@ -45,7 +47,7 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
                 intact.push((node, report))
             }
             Some(ReplicaStatus::Absent) => {}
-            Some(ReplicaStatus::Corrupt) => corrupt = Some(node),
+            Some(ReplicaStatus::Corrupt) => corrupt.push(node),
             // The node's metadata is behind if it reports a replica that is no longer assigned.
             Some(ReplicaStatus::Intact(_)) | None => silent = Some(node),
         }
@@ -81,15 +83,18 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
         intact.iter().copied().max_by_key(|(node, one)| (one.last_entry, Reverse((one.start_offset, *node))));
     let copy = best.filter(|(_, report)| report.last_entry.1 > RaftIndex(0));
     let down = holders.difference(live_nodes).find(|node| !dead_nodes.contains(node));
-    match (copy, down, corrupt) {
+    match (copy, down, &corrupt[..]) {
         (_, Some(node), _) if copy.is_none() || !dead_nodes.is_empty() => Selection::Blocked(format!(
             "node {node} is down and has a replica: start it, or name it in --dead-nodes if it is gone for good"
         )),
         (Some((node, report)), ..) => Selection::Copy(node, report),
-        (None, _, Some(node)) => Selection::Blocked(format!(
-            "the only copy is on node {node}, and is corrupt: see that node's server log for how to repair it"
-        )),
-        (None, _, None) => Selection::NoCopy(best),
+        (None, _, [node]) if !dead_nodes.is_empty() => Selection::Corrupt(*node),
+        (None, _, [_, ..]) => Selection::Blocked(
+            "every surviving copy is corrupt: put its files back, or leave only the node with the best copy running, and \
+             name the other replicas' nodes in --dead-nodes"
+                .to_owned(),
+        ),
+        (None, _, []) => Selection::NoCopy(best),
     }
 }
 

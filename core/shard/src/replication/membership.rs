@@ -289,8 +289,10 @@ impl Replication {
                 return;
             }
         }
-        let has_survivors = step == Step::Reached && !context.surviving_nodes(group).is_empty();
-        if has_survivors && !context.verify_retained_replica(group, target) {
+        if step == Step::Reached
+            && context.is_continuing_a_copy(group)
+            && !context.verify_retained_replica(group, target)
+        {
             round.made_progress = true;
             return;
         }

@@ -56,6 +56,7 @@ fn warning(summary: &RecoverySummary) -> String {
         others.join(", "),
         summary.kept
     );
+    text.push_str("- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n");
     if !summary.elsewhere.is_empty() {
         let named = summary.elsewhere[..summary.elsewhere.len().min(PARTITIONS_LISTED_MAX)].join(", ");
         text.push_str(&format!(

@@ -230,8 +230,9 @@ pub fn metadata(snapshot: &Arc<Snapshot>, query: &MetadataQuery<'_>) -> Metadata
         TopicSelection::These(keys) => {
             // As in Kafka, a repeated topic gets one entry, so that a small request cannot produce a huge
             // response.
-            let distinct =
-                keys.iter().filter(|key| seen.insert((key.id, key.name.filter(|_| key.id.is_nil()))));
+            let distinct = keys.iter().filter(|key| {
+                seen.insert((key.id, key.name.filter(|_| key.id.is_nil() || query.version < 12)))
+            });
             distinct.map(|key| requested_topic_row(snapshot, query, key, &mut to_create)).collect()
         }
     };

@@ -43,6 +43,7 @@ use chronik_wal::write_cache::{cache_path, recover_with_cache};
 use self::prefix::ValidPrefix;
 pub use self::report::{CorruptPartition, Report};
 use crate::config::cli::RepairArgs;
+use crate::metadata::balancer::PartitionKey;
 use crate::metadata::image;
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder, TopicView};
 use crate::metadata::state::MetadataState;
@@ -85,7 +86,7 @@ pub enum RepairError {
         "{0} has replicas on other nodes, and has lost more than its oldest segments, so nothing was changed. \
          If a majority of its replicas is intact, start the node, which rebuilds it; if the node does not \
          start, replace it (see \"Repair a node\" in the manual). Otherwise put the files back, or run \
-         `cluster recover-partitions`, which continues from the best intact copy"
+         `cluster recover-partitions`, which chooses the best copy"
     )]
     HasReplicas(String),
 }
@@ -321,7 +322,8 @@ impl<'a> Repair<'a> {
         identity: &Identity,
         state: &MetadataState,
     ) -> Result<(), RepairError> {
-        for topic in self.checked_snapshot(identity, state)?.topics.values() {
+        let snapshot = self.checked_snapshot(identity, state)?;
+        for topic in snapshot.topics.values() {
             for (partition, index) in topic.partitions.iter().zip(0..) {
                 let Some(local_replica) = partition.replica_on(identity.node) else { continue };
                 let (partition_id, shard) = (
@@ -331,7 +333,15 @@ impl<'a> Repair<'a> {
                 if let Some(prefix) =
                     self.partition_prefix(shard, topic, &partition_id, local_replica.peer)?
                 {
-                    self.report_if_corrupt(shard, partition_id, prefix, partition.replicas.len() > 1);
+                    // Nothing has been copied from the replica that a recovery has chosen, and its earlier votes are void.
+                    let recovery = snapshot.awaited_recovery(PartitionKey(topic.id, index));
+                    let is_chosen = recovery.is_some_and(|recovery| recovery.peer == local_replica.peer);
+                    self.report_if_corrupt(
+                        shard,
+                        partition_id,
+                        prefix,
+                        partition.replicas.len() > 1 && !is_chosen,
+                    );
                 }
             }
         }
@@ -440,7 +450,7 @@ impl<'a> Repair<'a> {
                 .iter()
                 .any(|(partition, _)| *partition == corruption.partition)
             {
-                corruption.reason.insert_str(0, "NOT REPAIRED, but left to its other replicas: ");
+                corruption.reason.insert_str(0, report::NOT_REPAIRED);
             }
         }
         // ORDER: the files must be durable up to the checkpoint that the new WALs will record.

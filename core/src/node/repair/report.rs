@@ -4,6 +4,9 @@ use std::fmt;
 
 use chronik_wal::types::{KafkaOffset, ShardId};
 
+/// How the reason begins for a partition that a repair has left as it is.
+pub(super) const NOT_REPAIRED: &str = "NOT REPAIRED, but left to its other replicas: ";
+
 /// One corrupt partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CorruptPartition {
@@ -87,7 +90,7 @@ impl fmt::Display for Report {
             }
             writeln!(f, "{}", row[4])?;
         }
-        let count = self.damaged.len();
+        let count = self.damaged.iter().filter(|one| !one.reason.starts_with(NOT_REPAIRED)).count();
         match self.repaired {
             true => {
                 writeln!(
