@@ -95,17 +95,17 @@ impl Shard {
         match message {
             // A directory that is not the registered one cannot speak for the node's replicas.
             ReplicaMessage::Describe { .. } if !self.context.is_registered(&self.context.snapshot) => {}
-            ReplicaMessage::Describe { survey, without } => {
+            ReplicaMessage::Describe { inspection, without } => {
                 let mut status = self.context.replica_status(group, without);
                 if let ReplicaStatus::Intact(report) = &mut status {
                     report.has_earlier_files = self.storage.has_replaced_dir(group);
                 }
-                let body = ReplicaMessage::Description { survey, group, status }.encode();
+                let body = ReplicaMessage::Description { inspection, group, status }.encode();
                 self.context.send_to_node(from, PeerMessage::Repair { group: RaftGroupId::METADATA, body });
             }
-            ReplicaMessage::Description { survey, group, status } => {
+            ReplicaMessage::Description { inspection, group, status } => {
                 self.with_controller(|controller, context| {
-                    controller.on_description(context, survey, (group, from), status)
+                    controller.on_description(context, inspection, (group, from), status)
                 })
             }
             ReplicaMessage::Offsets { peer, start, end, is_request } => {

@@ -29,7 +29,7 @@ impl Cluster {
     }
 
     /// Creates a topic with one partition for each list of nodes, and waits until its replicas are in sync.
-    pub fn create_placed(&mut self, topic: &str, partitions: &[&[i32]], configs: &[(&str, &str)]) {
+    pub fn create_on_nodes(&mut self, topic: &str, partitions: &[&[i32]], configs: &[(&str, &str)]) {
         let assignment = |(index, nodes): (i32, &&[i32])| {
             CreatableReplicaAssignment::default()
                 .with_partition_index(index)

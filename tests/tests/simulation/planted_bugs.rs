@@ -411,7 +411,7 @@ fn planted_bugs_of_the_schema_registry_are_found() {
 fn planted_bugs_of_the_balancer_are_found() {
     for (bug, first) in [
         (Bug::BalancerMovesWhileOff, 3),
-        (Bug::BalancerForgetsMoves, 52),
+        (Bug::BalancerForgetsMoves, 58),
         (Bug::BalancerOverridesReassignment, 1),
     ] {
         assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
@@ -428,10 +428,10 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 0),
-        (InternalBug::CancelledCopyCounts, 0),
-        (InternalBug::EarlyTakeover, 0),
-        (InternalBug::LogStartsNotCompared, 0),
+        (InternalBug::PeerIdInherited, 12),
+        (InternalBug::CancelledCopyCounts, 28),
+        (InternalBug::EarlyTakeover, 1),
+        (InternalBug::LogStartsNotCompared, 1),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }

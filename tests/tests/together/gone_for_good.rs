@@ -32,7 +32,7 @@ fn commands_of(section: &str) -> Vec<String> {
 fn start(name: &str) -> Cluster {
     let options = Options::five_nodes().kafka("offsets.topic.num.partitions", "5");
     let mut cluster = Cluster::start_with(name, options.kafka("transaction.state.log.num.partitions", "5"));
-    cluster.create_placed("orders", &[&[4, 5, 3], &[1, 2, 4], &[1, 2, 5]], &[]);
+    cluster.create_on_nodes("orders", &[&[4, 5, 3], &[1, 2, 4], &[1, 2, 5]], &[]);
     (0..3).for_each(|partition| cluster.fill("orders", partition, 10, 100));
     (0..2).for_each(|key_type| find_coordinator(&mut cluster.connect(1), key_type, "first"));
     cluster.wait_healthy(FORMATION_TIMEOUT);
@@ -83,7 +83,7 @@ fn assert_everyone_has_a_coordinator(cluster: &mut Cluster) {
 fn a_rack_is_gone_and_its_nodes_are_replaced_or_removed() {
     let _machine = lock::machine_shared();
     let mut cluster = start("rack-gone");
-    cluster.create_placed("cache", &[&[4]], &[]);
+    cluster.create_on_nodes("cache", &[&[4]], &[]);
     cluster.fill("cache", 0, 10, 100);
     lose(&mut cluster, &[4, 5]);
     wait_offline(&mut cluster);

@@ -31,7 +31,7 @@ fn corrupt_oldest_segment(cluster: &Cluster, node: i32) {
 
 /// Creates `t` with five records, each in a segment of its own.
 fn fill_segments(cluster: &mut Cluster, nodes: &[i32]) {
-    cluster.create_placed("t", &[nodes], &SMALL_SEGMENTS);
+    cluster.create_on_nodes("t", &[nodes], &SMALL_SEGMENTS);
     let value = "x".repeat(600_000);
     (0..5).for_each(|_| drop(cluster.produce("t", 0, &[&value])));
     cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
@@ -54,7 +54,7 @@ fn wait_for_problem(cluster: &mut Cluster, problem: &str) {
 fn a_node_without_a_replica_says_that_it_is_not_the_leader() {
     let _machine = lock::machine_shared();
     let mut cluster = start("moved-away");
-    cluster.create_placed("t", &[&[1]], &[]);
+    cluster.create_on_nodes("t", &[&[1]], &[]);
     cluster.reassign("t", &[2]);
     cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [2]);
     // Node 1 has had a replica, and node 3 never has.
@@ -70,7 +70,7 @@ fn a_node_without_a_replica_says_that_it_is_not_the_leader() {
 fn an_unregistered_node_that_returns_empty_cannot_elect_a_replica_that_is_behind() {
     let _machine = lock::machine_shared();
     let mut cluster = start("unregistered");
-    cluster.create_placed("t", &[&[1, 2, 3]], &[]);
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
     cluster.fill("t", 0, 100, 100);
     cluster.stop(2);
     cluster.fill("t", 0, 100, 100);
@@ -90,7 +90,7 @@ fn an_unregistered_node_that_returns_empty_cannot_elect_a_replica_that_is_behind
 fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
     let _machine = lock::machine_shared();
     let mut cluster = start("idle-node");
-    cluster.create_placed("t", &[&[1, 2, 3]], &[]);
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
     cluster.kill(3);
     cluster.wipe(3);
     cluster.restart(3);
@@ -234,7 +234,7 @@ fn a_partial_copy_that_ends_before_its_log_start_is_not_continued() {
     let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "10000");
     let mut cluster = Cluster::start_with("partial-copy", options);
     let configs = [("segment.bytes", "3000000"), ("follower.replication.throttled.replicas", "*")];
-    cluster.create_placed("t", &[&[4]], &configs);
+    cluster.create_on_nodes("t", &[&[4]], &configs);
     let value = "x".repeat(600_000);
     (0..10).for_each(|_| drop(cluster.produce("t", 0, &[&value])));
     // The log start is at the end of the second segment, which the new replica must copy from its beginning.
@@ -264,8 +264,8 @@ fn nodes_that_start_before_their_disks_are_mounted_wait_for_them() {
     let _machine = lock::machine_shared();
     let mut cluster = start("late-disks");
     cluster.allow_in_log("its data directory is empty");
-    cluster.create_placed("t", &[&[3, 4, 5], &[1, 4, 5], &[1, 2, 3]], &[]);
-    cluster.create_placed("cache", &[&[4]], &[]);
+    cluster.create_on_nodes("t", &[&[3, 4, 5], &[1, 4, 5], &[1, 2, 3]], &[]);
+    cluster.create_on_nodes("cache", &[&[4]], &[]);
     (0..3).for_each(|partition| cluster.fill("t", partition, 10, 100));
     cluster.fill("cache", 0, 10, 100);
     [4, 5].into_iter().for_each(|node| cluster.kill(node));

@@ -132,7 +132,7 @@ fn on_demand_disks_are_replaced_in_the_middle_of_an_upgrade_of_five_nodes() {
         Options { server: Some(older.clone()), ..Options::five_nodes() },
     );
     create_replicated(&mut cluster.connect(1), "load", 5, &[]);
-    cluster.create_placed("pair", &[&[1, 2]], &[]);
+    cluster.create_on_nodes("pair", &[&[1, 2]], &[]);
     cluster.fill("pair", 0, 10, 100);
     let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "load", 5));
     load.wait_group_stable(FORMATION_TIMEOUT);

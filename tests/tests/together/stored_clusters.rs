@@ -19,8 +19,8 @@ fn options() -> Options {
 /// Starts a cluster in which node 2 has replaced its disk, and `trimmed` has the last 15 of its 20 records.
 fn start_with_history(name: &str) -> Cluster {
     let mut cluster = Cluster::start_with(name, options());
-    cluster.create_placed("trimmed", &[&[1, 2, 3]], &[]);
-    cluster.create_placed("pair", &[&[1, 3]], &[]);
+    cluster.create_on_nodes("trimmed", &[&[1, 2, 3]], &[]);
+    cluster.create_on_nodes("pair", &[&[1, 3]], &[]);
     ["trimmed", "pair"].into_iter().for_each(|topic| cluster.fill(topic, 0, 20, 10));
     let leader = cluster.leader("trimmed", 0);
     delete_records(&mut cluster.connect(leader), "trimmed", 5);

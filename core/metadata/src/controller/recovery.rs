@@ -2,7 +2,7 @@
 //! directory which an empty one wants to replace (core/docs/safety.md, rules 8 and 27). All items are internal.
 //!
 //! ```text
-//! request ─▶ survey of the replicas ─▶ mark, and one new replica as the target ─▶ it takes over the chosen log, leads and verifies it
+//! request ─▶ inspection of the replicas ─▶ mark, and one new replica as the target ─▶ it takes over the chosen log, leads and verifies it
 //!         ─▶ it reports the reassignment as complete ─▶ the other replicas are added ─▶ the mark is cleared
 //! ```
 //! Invariant: until the new replica leads, the earlier ones keep their files, so another of them can be chosen.

@@ -47,7 +47,7 @@ pub enum ReplicaStatus {
     Intact(ReplicaReport),
 }
 
-/// The responses to a survey.
+/// The responses to an inspection.
 pub type ReplicaReports = BTreeMap<(RaftGroupId, NodeId), ReplicaStatus>;
 
 /// A message about one replica.
@@ -56,15 +56,15 @@ pub type ReplicaReports = BTreeMap<(RaftGroupId, NodeId), ReplicaStatus>;
 pub enum ReplicaMessage {
     /// The controller requests the status of the receiver's replica.
     Describe {
-        /// The id of the controller's survey.
-        survey: u64,
+        /// The id of the controller's inspection.
+        inspection: u64,
         /// A node whose replica must not be counted on.
         without: Option<NodeId>,
     },
     /// The response, which is addressed to the metadata Raft group.
     Description {
         /// The id from the request.
-        survey: u64,
+        inspection: u64,
         /// The partition's Raft group.
         group: RaftGroupId,
         /// The replica's status.

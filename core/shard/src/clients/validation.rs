@@ -130,7 +130,7 @@ impl ValidateJob {
                 let info = validate_produced(&records, &limits)?;
                 match &checks.target_codec {
                     Some(target) => records = target.convert(&records, &limits)?,
-                    None => _ = set_max_timestamp(&mut records, &info),
+                    None => set_max_timestamp(&mut records, &info),
                 }
                 Ok(())
             });

@@ -17,7 +17,7 @@
 //! - `periodic.rs`: background tasks
 //! - `formation.rs`: forming or joining Raft group 0
 //! - `registration.rs`: registering this node as a broker
-//! - `surveys.rs`, `takeover.rs`: requests that need the replicas' own reports
+//! - `inspections.rs`, `takeover.rs`: requests that need the replicas' own reports
 //! - `leaders.rs`: partition leaders and node reachability
 //! - `store.rs`: tiered storage and restores
 //! - `freshness.rs`: metadata freshness
@@ -30,6 +30,7 @@ pub mod elections;
 pub mod formation;
 pub mod forward;
 mod freshness;
+mod inspections;
 pub mod leaders;
 mod limits;
 mod periodic;
@@ -41,7 +42,6 @@ mod requests;
 mod response_cache;
 mod state;
 mod store;
-mod surveys;
 mod takeover;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -107,7 +107,7 @@ pub struct ControllerHost {
     plans: BTreeMap<u64, PendingPlan>,
     /// Plans whose commands are not proposed yet, in order.
     unproposed_plans: VecDeque<u64>,
-    surveys: BTreeMap<u64, surveys::Survey>,
+    inspections: BTreeMap<u64, inspections::Inspection>,
     /// The nodes whose empty directories were last refused, each with the partitions that need its registered one.
     waiting_directories: BTreeMap<NodeId, Vec<PartitionKey>>,
     response_cache: ResponseCache,
@@ -163,7 +163,7 @@ impl ControllerHost {
             mutation_quota_buckets: Buckets::default(),
             plans: BTreeMap::new(),
             unproposed_plans: VecDeque::new(),
-            surveys: BTreeMap::new(),
+            inspections: BTreeMap::new(),
             waiting_directories: BTreeMap::new(),
             response_cache: ResponseCache::default(),
             producer_ids: ProducerIds::default(),

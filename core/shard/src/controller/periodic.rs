@@ -46,10 +46,10 @@ impl ControllerHost {
         self.change_metadata_members(context, is_image_in_progress);
         self.increase_internal_topic_replication(context);
         self.enable_supported_features(context);
-        self.expire_surveys(context);
+        self.expire_inspections(context);
         self.advance_recoveries(context);
         let has_pending_work = needs_freshness_check
-            || !self.surveys.is_empty()
+            || !self.inspections.is_empty()
             || !self.forwards.is_empty()
             || !self.producer_id_waiters.is_empty()
             || !self.is_registered(context.node);

@@ -30,7 +30,7 @@ impl ControllerHost {
         timeout_ms: u32,
     ) {
         if self.plans.values().any(|plan| plan.has_remote_requester() && plan.requester == requester)
-            || self.has_survey_for(requester)
+            || self.has_inspection_for(requester)
         {
             // This is a duplicate of a pending request.
             return;

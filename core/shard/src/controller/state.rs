@@ -126,7 +126,7 @@ impl ControllerHost {
         self.controller = None;
         self.response_cache = ResponseCache::default();
         self.waiting_directories.clear();
-        self.expire_surveys(context);
+        self.expire_inspections(context);
         self.drop_unproposed(context);
         self.schedule_periodic_tasks(context, 0);
     }

@@ -14,7 +14,7 @@ use chronik_wal::planted::InternalBug;
 use chronik_wal::types::NodeId;
 use kafka_protocol::ResponseError;
 
-use super::surveys::{Purpose, SurveyedRequest};
+use super::inspections::{InspectedRequest, Purpose};
 use super::{ControllerHost, ControllerReply, ControllerRequest, PlanRequester};
 use crate::context::ShardContext;
 
@@ -52,7 +52,7 @@ impl ControllerHost {
         });
         let (leaders, purpose) = (leaders.collect(), Purpose::Takeover(node, Box::new(broker.clone())));
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
-        self.begin_survey(context, SurveyedRequest { requester, id, deadline_ms, purpose }, leaders);
+        self.begin_inspection(context, InspectedRequest { requester, id, deadline_ms, purpose }, leaders);
     }
 
     /// Registers the new directory, or tells its node why it must wait.

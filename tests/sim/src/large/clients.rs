@@ -228,7 +228,7 @@ impl World {
             }
             self.observer.recovered_groups.insert(view.group);
             let Theme::LostDisks { is_unclean } = self.large.theme else {
-                if self.large.damaged.is_none_or(|(group, _)| group != view.group) {
+                if self.large.corrupt.is_none_or(|(group, _)| group != view.group) {
                     return Err(format!("group {} is recovered, although no disk is lost", view.group));
                 }
                 // One corrupt replica costs the majority only if there are two, and the other has every record.

@@ -1,4 +1,4 @@
-//! The machines of the large mode: they are added and retired, and their disks are lost, late or damaged. Part of the
+//! The machines of the large mode: they are added and retired, and their disks are lost, late or corrupt. Part of the
 //! [`World`].
 //!
 //! Invariant: a majority of the metadata quorum keeps its disks. Losing that needs `cluster recover`.
@@ -275,8 +275,8 @@ impl World {
             .then(|| format!("the metadata quorum is not {peers:?}: {}", self.describe_replicas(group)))
     }
 
-    /// Damages the oldest segment of one partition on some of its nodes, which are stopped meanwhile.
-    pub(super) fn damage_replicas(&mut self, snapshot: &Snapshot) -> Result<(), String> {
+    /// Corrupts the oldest segment of one partition on some of its nodes, which are stopped meanwhile.
+    pub(super) fn corrupt_replicas(&mut self, snapshot: &Snapshot) -> Result<(), String> {
         let oldest_segment = |node: usize, group: RaftGroupId| {
             let replica = self.shard_on(node, group)?.partitions().get(&group)?;
             let (files, start) = (&replica.files, replica.log_start);
@@ -306,7 +306,7 @@ impl World {
         segments.truncate(if is_flip { 1 } else { self.rng.random_range(1..segments.len()) });
         for (node, path) in segments {
             self.switch_off(node);
-            self.large.damaged = Some((group, node));
+            self.large.corrupt = Some((group, node));
             let disk = self.nodes[node].disk.clone();
             if is_flip {
                 self.count("bit rot");

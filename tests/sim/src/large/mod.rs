@@ -4,7 +4,7 @@
 //! ```text
 //! a round: clients, faults and actions ─▶ the operator cleans up ─▶ healthy ─▶ every replica serves every record
 //! ```
-//! - `machines.rs`: the disks that are lost, late or damaged, and the nodes that come and go
+//! - `machines.rs`: the disks that are lost, late or corrupt, and the nodes that come and go
 //! - `operator.rs`: the operator's requests
 //! - `clients.rs`: the producers, and the reads that end a round
 //! - `ledger.rs`: the acknowledged records, and which of them a recovery may lose
@@ -39,7 +39,7 @@ pub(crate) const RACKS: [&str; 9] = ["a", "a", "b", "a", "c", "b", "a", "b", "c"
 /// The shard counts from which each node gets one.
 pub(crate) const SHARD_COUNTS: [u16; 6] = [1, 1, 2, 3, 4, 6];
 
-/// The first round has no damaged replicas, because no segment is closed yet.
+/// The first round has no corrupt replicas, because no segment is closed yet.
 const ROUNDS: u32 = 2;
 
 /// Time within which the cluster must be healthy after a round, and then must have served its records.
@@ -86,8 +86,8 @@ pub(crate) struct LargeRun {
     voters: BTreeSet<usize>,
     /// The nodes whose disks are lost or late in this round.
     affected: BTreeSet<usize>,
-    /// A partition that is damaged in this round, and one of the nodes on which it is.
-    damaged: Option<(RaftGroupId, usize)>,
+    /// A partition that is corrupt in this round, and one of the nodes on which it is.
+    corrupt: Option<(RaftGroupId, usize)>,
     ledgers: BTreeMap<RaftGroupId, Ledger>,
     calls: BTreeMap<u64, Call>,
     /// Since when the cluster has reported that it is healthy.
@@ -107,7 +107,7 @@ impl LargeRun {
             machines: (0..plan.nodes).map(|node| Machine::new(node >= plan.initial_nodes())).collect(),
             voters: BTreeSet::new(),
             affected: BTreeSet::new(),
-            damaged: None,
+            corrupt: None,
             ledgers: BTreeMap::new(),
             calls: BTreeMap::new(),
             healthy_since_us: None,
@@ -198,7 +198,7 @@ impl World {
         let theme =
             *themes[..if self.large.rounds == 0 { 2 } else { 4 }].choose(&mut self.rng).expect("a theme");
         tracing::info!(?theme, "a round begins");
-        (self.large.theme, self.large.damaged) = (theme, None);
+        (self.large.theme, self.large.corrupt) = (theme, None);
         self.large.affected.clear();
         self.large.machines.iter_mut().for_each(|machine| machine.has_returned = false);
         self.large.rounds += 1;
@@ -206,7 +206,7 @@ impl World {
         let until_us = self.now_us() + self.rng.random_range(1_500_000..6_000_000);
         self.enter(Stage::Work(until_us));
         match theme {
-            LostSegments | FlippedBit => self.damage_replicas(snapshot),
+            LostSegments | FlippedBit => self.corrupt_replicas(snapshot),
             LateDisks | LostDisks { .. } => Ok(()),
         }
     }

@@ -44,15 +44,15 @@ impl World {
     /// Takes a random action.
     pub(super) fn operator_step(&mut self, snapshot: &Snapshot) {
         let all = partitions(snapshot);
-        let damaged = self.large.damaged.filter(|_| self.rng.random_bool(0.5));
-        let focus = all.iter().find(|(.., view)| damaged.is_some_and(|(group, _)| group == view.group));
+        let corrupt = self.large.corrupt.filter(|_| self.rng.random_bool(0.5));
+        let focus = all.iter().find(|(.., view)| corrupt.is_some_and(|(group, _)| group == view.group));
         let Some(&(topic, index, view)) = focus.or_else(|| all.choose(&mut self.rng)) else { return };
         let node = self.rng.random_range(0..self.plan.nodes);
         match self.rng.random_range(0..20) {
             0..7 => {
                 self.count("replicas changed");
                 let nodes =
-                    self.random_replicas(snapshot, topic, view, damaged.map(|(_, node)| node_id(node)));
+                    self.random_replicas(snapshot, topic, view, corrupt.map(|(_, node)| node_id(node)));
                 self.reassign(topic, index, Some(nodes));
             }
             7 => {
@@ -60,7 +60,7 @@ impl World {
                 let moving = all.iter().filter(|(.., view)| view.is_reassigning());
                 moving.for_each(|(topic, index, _)| self.reassign(topic, *index, None));
             }
-            8 if damaged.is_none() && !topic.is_internal() => _ = self.delete_older_records(view),
+            8 if corrupt.is_none() && !topic.is_internal() => _ = self.delete_older_records(view),
             9 if self.may_remove(node) => {
                 self.count("nodes drained");
                 self.large.machines[node].role = Role::Leaving;
@@ -80,23 +80,23 @@ impl World {
         }
     }
 
-    /// Chooses any number of replicas, often starting with those that the partition has, or with a `damaged` one.
+    /// Chooses any number of replicas, often starting with those that the partition has, or with a `corrupt` one.
     fn random_replicas(
         &mut self,
         snapshot: &Snapshot,
         topic: &TopicView,
         view: &PartitionView,
-        damaged: Option<NodeId>,
+        corrupt: Option<NodeId>,
     ) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = snapshot.brokers.keys().copied().collect();
         nodes.shuffle(&mut self.rng);
         if self.rng.random() {
             nodes.sort_by_key(|node| view.replica_on(*node).is_none());
         }
-        nodes.sort_by_key(|node| Some(*node) != damaged);
+        nodes.sort_by_key(|node| Some(*node) != corrupt);
         let counts: &[usize] = if topic.is_internal() {
             &[3]
-        } else if damaged.is_some() {
+        } else if corrupt.is_some() {
             &[1, 1, 3, 5]
         } else {
             &[1, 2, 3, 3, 5]

@@ -1,8 +1,8 @@
 //! Asks replicas to describe themselves, for the two requests that the metadata alone cannot decide: the recovery of
 //! partitions, and the registration of an empty data directory in place of another (`takeover.rs`).
 //!
-//! Runs on shard 0 of the active controller. Invariants: the number of surveys is bounded, and so is the number of each
-//! one's messages in flight. A survey ends when all replicas have responded, or when none has for a while.
+//! Runs on shard 0 of the active controller. Invariants: the number of inspections is bounded, and so is the number of each
+//! one's messages in flight. An inspection ends when all replicas have responded, or when none has for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,13 +23,13 @@ use super::{ControllerHost, ControllerReply, PlanRequester};
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
 
-/// Maximum number of concurrent surveys. Each node that waits to register has one at most.
-const SURVEYS_MAX: usize = 128;
+/// Maximum number of concurrent inspections. Each node that waits to register has one at most.
+const INSPECTIONS_MAX: usize = 128;
 
-/// Maximum number of unanswered requests per survey and node, so that they do not crowd out Raft's messages.
+/// Maximum number of unanswered requests per inspection and node, so that they do not crowd out Raft's messages.
 const IN_FLIGHT_MAX: usize = 128;
 
-/// Time without a response after which a survey ends with what it has.
+/// Time without a response after which an inspection ends with what it has.
 const SILENCE_MS: u64 = 1_500;
 
 #[derive(Debug, PartialEq)]
@@ -38,9 +38,9 @@ pub(super) enum Purpose {
     Takeover(NodeId, Box<Broker>),
 }
 
-/// A request that is planned when its survey ends.
+/// A request that is planned when its inspection ends.
 #[derive(Debug)]
-pub(super) struct SurveyedRequest {
+pub(super) struct InspectedRequest {
     pub(super) requester: PlanRequester,
     pub(super) id: RequestId,
     pub(super) deadline_ms: u64,
@@ -48,16 +48,16 @@ pub(super) struct SurveyedRequest {
 }
 
 #[derive(Debug)]
-pub(super) struct Survey {
-    request: SurveyedRequest,
+pub(super) struct Inspection {
+    request: InspectedRequest,
     unsent: BTreeMap<NodeId, Vec<RaftGroupId>>,
     awaited: BTreeSet<(RaftGroupId, NodeId)>,
     reports: ReplicaReports,
     progress_at_ms: u64,
 }
 
-impl Survey {
-    fn send(&mut self, context: &mut ShardContext, survey: u64, node: NodeId, count: usize) {
+impl Inspection {
+    fn send(&mut self, context: &mut ShardContext, inspection: u64, node: NodeId, count: usize) {
         let Some(unsent) = self.unsent.get_mut(&node) else { return };
         let without = match self.request.purpose {
             Purpose::Recovery(_) => None,
@@ -65,7 +65,7 @@ impl Survey {
         };
         for group in unsent.drain(unsent.len().saturating_sub(count)..) {
             self.awaited.insert((group, node));
-            let body = ReplicaMessage::Describe { survey, without }.encode();
+            let body = ReplicaMessage::Describe { inspection, without }.encode();
             context.send_to_node(node, PeerMessage::Repair { group, body });
         }
     }
@@ -82,8 +82,8 @@ impl ControllerHost {
         self.state.brokers().keys().copied().filter(is_live).collect()
     }
 
-    pub(super) fn has_survey_for(&self, requester: PlanRequester) -> bool {
-        self.surveys.values().any(|survey| survey.request.requester == requester)
+    pub(super) fn has_inspection_for(&self, requester: PlanRequester) -> bool {
+        self.inspections.values().any(|inspection| inspection.request.requester == requester)
     }
 
     /// Begins a recovery, whose request is `json`.
@@ -107,7 +107,11 @@ impl ControllerHost {
             Ok((request, replicas)) => {
                 let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
                 let purpose = Purpose::Recovery(request);
-                self.begin_survey(context, SurveyedRequest { requester, id, deadline_ms, purpose }, replicas);
+                self.begin_inspection(
+                    context,
+                    InspectedRequest { requester, id, deadline_ms, purpose },
+                    replicas,
+                );
             }
             Err(reason) => {
                 self.reply_without_change(context, requester, tagged_reply(Err(reason)), timeout_ms)
@@ -115,33 +119,34 @@ impl ControllerHost {
         }
     }
 
-    pub(super) fn begin_survey(
+    pub(super) fn begin_inspection(
         &mut self,
         context: &mut ShardContext,
-        request: SurveyedRequest,
+        request: InspectedRequest,
         replicas: Vec<(RaftGroupId, NodeId)>,
     ) {
-        // A registration may time out and be repeated while the survey of a large node is running.
-        let is_same_takeover = |survey: &&mut Survey| {
-            matches!(request.purpose, Purpose::Takeover(..)) && survey.request.purpose == request.purpose
+        // A registration may time out and be repeated while the inspection of a large node is running.
+        let is_same_takeover = |inspection: &&mut Inspection| {
+            matches!(request.purpose, Purpose::Takeover(..)) && inspection.request.purpose == request.purpose
         };
-        if let Some(survey) = self.surveys.values_mut().find(is_same_takeover) {
-            survey.request = request;
+        if let Some(inspection) = self.inspections.values_mut().find(is_same_takeover) {
+            inspection.request = request;
             return;
         }
-        if self.surveys.len() >= SURVEYS_MAX {
+        if self.inspections.len() >= INSPECTIONS_MAX {
             return self.retry_with_next_leader(context, request.requester);
         }
         let mut unsent = BTreeMap::<NodeId, Vec<RaftGroupId>>::new();
         replicas.into_iter().for_each(|(group, node)| unsent.entry(node).or_default().push(group));
         let (id, nodes) = (self.forwards.new_query_id(), Vec::from_iter(unsent.keys().copied()));
         let (awaited, reports) = Default::default();
-        let mut survey = Survey { request, unsent, awaited, reports, progress_at_ms: context.now.mono_ms };
-        nodes.into_iter().for_each(|node| survey.send(context, id, node, IN_FLIGHT_MAX));
-        if survey.awaited.is_empty() {
-            return self.end_survey(context, survey);
+        let mut inspection =
+            Inspection { request, unsent, awaited, reports, progress_at_ms: context.now.mono_ms };
+        nodes.into_iter().for_each(|node| inspection.send(context, id, node, IN_FLIGHT_MAX));
+        if inspection.awaited.is_empty() {
+            return self.end_inspection(context, inspection);
         }
-        self.surveys.insert(id, survey);
+        self.inspections.insert(id, inspection);
         self.schedule_periodic_tasks(context, SILENCE_MS);
     }
 
@@ -153,35 +158,40 @@ impl ControllerHost {
         replica: (RaftGroupId, NodeId),
         status: ReplicaStatus,
     ) {
-        let Some(survey) = self.surveys.get_mut(&id).filter(|survey| survey.awaited.contains(&replica))
+        let Some(inspection) =
+            self.inspections.get_mut(&id).filter(|inspection| inspection.awaited.contains(&replica))
         else {
             return;
         };
-        survey.awaited.remove(&replica);
-        survey.reports.insert(replica, status);
-        survey.progress_at_ms = context.now.mono_ms;
-        survey.send(context, id, replica.1, 1);
-        if survey.awaited.is_empty()
-            && let Some(survey) = self.surveys.remove(&id)
+        inspection.awaited.remove(&replica);
+        inspection.reports.insert(replica, status);
+        inspection.progress_at_ms = context.now.mono_ms;
+        inspection.send(context, id, replica.1, 1);
+        if inspection.awaited.is_empty()
+            && let Some(inspection) = self.inspections.remove(&id)
         {
-            self.end_survey(context, survey);
+            self.end_inspection(context, inspection);
         }
     }
 
-    /// Ends the surveys that make no progress, and all of them once this node is no longer the active controller.
-    pub(super) fn expire_surveys(&mut self, context: &mut ShardContext) {
+    /// Ends the inspections that make no progress, and all of them once this node is no longer the active controller.
+    pub(super) fn expire_inspections(&mut self, context: &mut ShardContext) {
         let silence_ms = context.limits.timing.scaled(SILENCE_MS);
-        for (id, survey) in std::mem::take(&mut self.surveys) {
-            if !self.is_active_controller() || survey.progress_at_ms + silence_ms <= context.now.mono_ms {
-                self.end_survey(context, survey);
+        for (id, inspection) in std::mem::take(&mut self.inspections) {
+            if !self.is_active_controller() || inspection.progress_at_ms + silence_ms <= context.now.mono_ms {
+                self.end_inspection(context, inspection);
             } else {
-                self.surveys.insert(id, survey);
+                self.inspections.insert(id, inspection);
             }
         }
     }
 
-    fn end_survey(&mut self, context: &mut ShardContext, Survey { request, reports, .. }: Survey) {
-        let SurveyedRequest { requester, id, deadline_ms, purpose } = request;
+    fn end_inspection(
+        &mut self,
+        context: &mut ShardContext,
+        Inspection { request, reports, .. }: Inspection,
+    ) {
+        let InspectedRequest { requester, id, deadline_ms, purpose } = request;
         let live_nodes = self.live_nodes(context);
         let Some(controller) = &mut self.controller else {
             return self.retry_with_next_leader(context, requester);
