@@ -113,7 +113,8 @@ fn the_newest_records_are_found_in_every_kind_of_topic() {
 
 #[test]
 fn records_and_parameters_of_any_content_are_shown_as_text_or_rejected() {
-    let _machine = lock::machine_shared();
+    // One batch has 100 MiB, and would wait for the WALs that other tests' nodes preallocate.
+    let _machine = lock::machine_exclusive();
     let (broker, browser) = start("web-hostile", Options::default());
     let connection = &mut broker.connect();
     create(connection, "odd", 1, &[("max.message.bytes", "104857600")]);
