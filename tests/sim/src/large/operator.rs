@@ -133,7 +133,18 @@ impl World {
         if !matches!(self.large.theme, Theme::LostDisks { .. }) || dead_nodes.is_empty() {
             return;
         }
-        let dead_nodes = if is_unclean { Vec::new() } else { dead_nodes };
+        // The controller rejects a node that is up and never had a replica in another directory. The operator then
+        // leaves out the nodes that have rejoined.
+        let has_rejoined = |node: &i32| {
+            let directory = self.nodes[node_number(NodeId(*node))].directory_id;
+            snapshot
+                .brokers
+                .get(&NodeId(*node))
+                .is_some_and(|broker| *broker.directory.as_bytes() == directory)
+        };
+        let is_retry = self.now_us() > self.large.stage_since_us + PATIENCE_US;
+        let dead_nodes =
+            dead_nodes.into_iter().filter(|node| !(is_unclean || is_retry && has_rejoined(node))).collect();
         self.request_recovery(dead_nodes);
     }
 
