@@ -4,6 +4,7 @@
 //! Shard 0 only. The node counts as registered only when its own metadata state contains the registration.
 
 use chronik_wal::types::{NodeId, RaftGroupId};
+use kafka_protocol::ResponseError;
 
 use super::ControllerHost;
 use super::forward::Requester;
@@ -111,10 +112,11 @@ impl ControllerHost {
         };
         registration.next_at_ms = now_ms + registration.backoff_ms;
         registration.refusal = None;
-        if let ControllerReply::Refused(_, reason) = reply {
+        if let ControllerReply::Refused(error, reason) = reply {
             let reason = format!("this node is not registered: {reason}");
             registration.refusal = Some(reason.clone());
-            self.report_join_status(context, &reason, true);
+            // A timeout is routine during an election, and the next attempt follows.
+            self.report_join_status(context, &reason, *error != ResponseError::RequestTimedOut);
         }
     }
 }
