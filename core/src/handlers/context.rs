@@ -21,6 +21,7 @@ use super::data::fetch::FetchWatches;
 use super::data::fetch_session::{MovedSession, PartitionKey, SessionCache, TopicKey};
 use super::groups::modern::sessions::{ShareSessions, UsedSessions};
 use super::telemetry::Telemetry;
+use super::wide_requests::{WideRequestBudget, WideRequestPermit};
 use crate::client_metrics::instance::Instance;
 use crate::metadata::names::is_internal;
 use crate::metadata::snapshot::{Snapshot, TopicView};
@@ -57,6 +58,8 @@ pub struct HandlerContext {
     pub(crate) watches: RefCell<FetchWatches>,
     /// Memory budget for the unsent responses of this shard's connections.
     pub responses: Rc<ResponseBudget>,
+    /// The node's memory budget for requests with very many elements.
+    pub(crate) wide_requests: WideRequestBudget,
     /// The share sessions of the node.
     pub share_sessions: Arc<ShareSessions>,
     /// The node's authentication and authorization state.
@@ -147,6 +150,8 @@ pub struct Connection {
     /// The shard that the connection should move to. Set while a request is dispatched and consumed
     /// immediately afterwards.
     pub(super) destination: Option<ShardId>,
+    /// The memory of a wide request that has been admitted, until that request is dispatched.
+    pub(super) wide_request: Option<WideRequestPermit>,
 }
 
 impl Connection {
@@ -171,6 +176,7 @@ impl Connection {
             mute_ms: 0,
             affinity: Affinity::default(),
             destination: None,
+            wide_request: None,
         }
     }
 

@@ -102,13 +102,13 @@ pub fn dispatch(
     request_frame: BytesMut,
     on_complete: impl FnOnce() -> CompletionCallback,
 ) -> DispatchResult {
-    let bytes = request_frame.len();
+    let (bytes, permit) = (request_frame.len(), connection.wide_request.take());
     let request_frame = match sasl::handle_frame(context, connection, request_frame) {
         Ok(started) => return started,
         Err(request_frame) => request_frame,
     };
     let started = Instant::now();
-    let (header, request) = match decode_request(request_frame) {
+    let (header, mut request) = match decode_request(request_frame) {
         Ok(decoded) => decoded,
         Err(error) => return reject_undecodable(connection, &error),
     };
@@ -124,15 +124,20 @@ pub fn dispatch(
     );
     let api_key = header.api.key();
     let meter = QuotaMeter::start(context, connection, &header, started);
+    if let (Some(permit), Request::Fetch(fetch)) = (&permit, &mut request) {
+        fetch.max_wait_ms = permit.limit_wait_ms(fetch.max_wait_ms);
+    }
     let counted = context.clone();
-    let record_metrics =
-        move || counted.metrics.record_request(api_key, bytes, started.elapsed().as_micros() as u64);
+    let end_request = move || {
+        drop(permit);
+        counted.metrics.record_request(api_key, bytes, started.elapsed().as_micros() as u64);
+    };
     let response = match request {
         Request::Produce(mut request) => {
             let header = produce::detach_from_frame(header, &mut request, bytes);
             let on_complete = on_complete();
             let counted = Box::new(move |outcome| {
-                record_metrics();
+                end_request();
                 on_complete(outcome);
             });
             meter.charge_produce(bytes);
@@ -146,7 +151,7 @@ pub fn dispatch(
             match modern::start(context, connection, header, request, &meter) {
                 ControlFlow::Continue(response) => response,
                 ControlFlow::Break(outcome) => {
-                    record_metrics();
+                    end_request();
                     return DispatchResult::Ended(outcome.then_mute(meter.end()));
                 }
             }
@@ -156,7 +161,7 @@ pub fn dispatch(
     let response = meter.measure(response);
     DispatchResult::Later(Box::pin(async move {
         let outcome = response.await;
-        record_metrics();
+        end_request();
         outcome
     }))
 }

@@ -28,6 +28,7 @@ pub(crate) mod software;
 pub(crate) mod telemetry;
 pub(crate) mod transactions;
 pub(crate) mod users;
+pub(crate) mod wide_requests;
 
 use std::collections::BTreeSet;
 

@@ -81,6 +81,10 @@ impl Service for BrokerService {
         connection.client.may_pipeline() && dispatch::is_pipelinable(frame)
     }
 
+    fn try_admit(&self, connection: &mut Connection, frame: &[u8]) -> bool {
+        self.0.wide_requests.admit(frame).map(|permit| connection.wide_request = permit).is_ok()
+    }
+
     fn call(&self, connection: &mut Connection, frame: BytesMut, slot: &Slot) -> Call {
         let done = || -> CompletionCallback {
             let responder = slot.responder();

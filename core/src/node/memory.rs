@@ -8,6 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::handlers::wide_requests::WideRequestBudget;
 use crate::shard::{ShardLimits, TieringLimits};
 
 /// Approximate memory use of one connection, including its kernel buffers, and of one idempotent producer.
@@ -94,6 +95,11 @@ impl MemoryBudget {
     /// Returns the per-shard budget for requests.
     pub(super) fn request_bytes(&self) -> usize {
         (self.shard_bytes / 10).min(256 << 20) as usize
+    }
+
+    /// Returns the node's budget for the decoded form of requests with very many elements.
+    pub(super) fn wide_requests(&self) -> WideRequestBudget {
+        WideRequestBudget { limit_bytes: (self.total_bytes / 16) as usize }
     }
 
     /// Returns the per-shard size of the write cache, rounded down to whole MiB.

@@ -175,6 +175,7 @@ impl ShardTask {
         let responses = Rc::new(ResponseBudget::new(memory.response_bytes()));
         let context = Rc::new(HandlerContext {
             responses: responses.clone(),
+            wide_requests: memory.wide_requests(),
             router: router.clone(),
             own_shard: Rc::downgrade(&shard),
             node_probe: Box::new(peers.clone()),

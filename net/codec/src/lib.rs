@@ -27,6 +27,7 @@
 mod api;
 mod api_versions;
 mod create_topics;
+mod elements;
 mod error;
 mod fetch;
 mod fetch_response;
@@ -59,6 +60,8 @@ pub use api::{ApiKey, ApiVersionRange, SUPPORTED};
 pub use api_versions::{
     AdvertisedRange, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeature, SupportedFeature,
 };
+#[doc(hidden)]
+pub use elements::request_elements;
 pub use error::ErrorCode;
 pub use fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, HIGH_WATERMARK_UNSUPPORTED};
 pub use fetch_response::{

@@ -158,6 +158,18 @@ pub fn check_request(api: ApiKey, version: i16, body: &[u8]) -> Result<usize, Sh
     Ok(body.len() - reader.remaining())
 }
 
+/// Returns the number of array elements that a request body has, up to the first field that does not fit its shape.
+pub(super) fn count_elements(
+    api: ApiKey,
+    version: i16,
+    shape: &'static [Field],
+    body: &mut Reader<'_>,
+) -> usize {
+    let before = body.elements_left();
+    _ = ShapeValidator { version, flexible: api.flexible(version) }.check_struct(api.name(), shape, body);
+    before - body.elements_left()
+}
+
 /// Validates a response body like [`check_request`], if it is of an API that a broker requests from another
 /// cluster. `version` must be 0 for ApiVersions.
 pub fn check_response(api: ApiKey, version: i16, body: &[u8]) -> Result<(), ShapeError> {

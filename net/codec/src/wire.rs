@@ -117,6 +117,11 @@ impl<'a> Reader<'a> {
         self.bytes.len()
     }
 
+    /// Number of array elements that the frame may still have.
+    pub(super) fn elements_left(&self) -> usize {
+        self.limits.elements_left
+    }
+
     /// The next `count` bytes.
     #[inline]
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], WireError> {

@@ -198,6 +198,14 @@ pub trait Service: 'static {
     /// Produce). Called with the whole frame before [`Service::call`]. The frame is untrusted input.
     fn pipelines(&self, connection: &Self::Connection, frame: &[u8]) -> bool;
 
+    /// Whether the service has the memory for a request. If so, [`Service::call`] follows at once. If not, the connection
+    /// asks again shortly, and reads nothing meanwhile. Internal.
+    #[doc(hidden)]
+    fn try_admit(&self, connection: &mut Self::Connection, frame: &[u8]) -> bool {
+        let _ = (connection, frame);
+        true
+    }
+
     /// Starts a request. `frame` excludes the length prefix. This method is not async and is called in
     /// arrival order, so requests are dispatched in arrival order.
     fn call(&self, connection: &mut Self::Connection, frame: BytesMut, slot: &Slot) -> Call;

@@ -28,6 +28,8 @@ const READS_PER_YIELD: usize = 16;
 /// Time that a moving connection waits for its outstanding responses before the move is cancelled. Longer
 /// than a consumer's fetch wait (half a second by default), but short enough that clients do not notice.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a request asks again for memory of the service, which other shards free without a notification.
+const ADMISSION_RETRY: Duration = Duration::from_millis(20);
 
 /// Per-shard memory budget for unauthenticated clients. It is separate from the request budget, so that they
 /// cannot block other clients. If the budget is exceeded, an unauthenticated connection that needs more
@@ -111,6 +113,11 @@ impl<'a, S: Service> Reader<'a, S> {
                 self.wait_to_start(frame.len(), pipelined).await;
                 if self.shared.close_mode().is_some() {
                     return Ok(());
+                }
+                if !self.service.try_admit(self.connection, &frame) {
+                    self.buffered_input.pending_frame = Some((frame, pipelined));
+                    sleep(ADMISSION_RETRY).await;
+                    continue;
                 }
                 self.start_request(frame, pipelined);
                 let mut rest = std::mem::take(&mut self.buffered_input.rest);
@@ -233,7 +240,7 @@ impl<'a, S: Service> Reader<'a, S> {
     fn start_or_queue_request(&mut self, frame: BytesMut) {
         self.shared.is_within_frame.set(false);
         let pipelined = self.service.pipelines(self.connection, &frame);
-        if self.shared.may_start(frame.len(), pipelined) {
+        if self.shared.may_start(frame.len(), pipelined) && self.service.try_admit(self.connection, &frame) {
             self.start_request(frame, pipelined);
         } else {
             self.buffered_input.pending_frame = Some((frame, pipelined));

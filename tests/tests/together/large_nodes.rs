@@ -1,6 +1,7 @@
 //! One node with many shards: what clients send stays within its memory, and does not occupy its shards.
 
 use std::fs;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use chronik_net::codec::{ApiKey, ProduceRequest};
@@ -43,6 +44,49 @@ fn small_batches_in_large_requests_stay_within_the_memory() {
     }
     for topic in ["busy", "quiet"] {
         assert_eq!(read_all(&mut connection, topic, SHARDS - 1).unwrap().len(), 48, "{topic}");
+    }
+}
+
+#[test]
+fn requests_with_very_many_elements_stay_within_the_memory() {
+    const ELEMENTS: i32 = 100_000;
+    let _machine = lock::machine_shared();
+    let each = |element: fn(i32) -> Vec<u8>| {
+        [ELEMENTS.to_be_bytes().to_vec(), (0..ELEMENTS).flat_map(element).collect()].concat()
+    };
+    let names = each(|number| format!("\0\x06{number:06}").into_bytes());
+    let of_topic = |partitions: Vec<u8>| [b"\0\0\0\x01\0\x01t", &partitions[..]].concat();
+    // The Fetch would wait for a minute.
+    let fetch_limits = [[-1, 60_000, i32::MAX, 1 << 20].map(i32::to_be_bytes).concat(), vec![0]].concat();
+    let fetched = of_topic(each(|number| [number, 0, 0, 1_000].map(i32::to_be_bytes).concat()));
+    let produced = of_topic(each(|number| [number, -1].map(i32::to_be_bytes).concat()));
+    for (api, version, body) in [
+        (ApiKey::Fetch, 4, [fetch_limits, fetched].concat()),
+        (ApiKey::Produce, 3, [b"\xff\xff\0\x01\0\0\x10\0", &produced[..]].concat()),
+        (ApiKey::Metadata, 4, [&names[..], &[0]].concat()),
+        (ApiKey::DescribeGroups, 0, names.clone()),
+    ] {
+        let mut broker =
+            Broker::start_with("wide-requests", Options::default().shards(8).argument("--memory=256MiB"));
+        create(&mut broker.connect(), "t", 1, &[]);
+        let process_id = broker.process().id();
+        let header =
+            [&api.key().to_be_bytes()[..], &i16::to_be_bytes(version), b"\0\0\0\x01\xff\xff"].concat();
+        let frame = [&((header.len() + body.len()) as u32).to_be_bytes()[..], &header, &body].concat();
+        std::thread::scope(|scope| {
+            for _ in 0..16 {
+                // The last request waits for all the others.
+                let timeout = Duration::from_secs(120);
+                let (frame, mut connection) =
+                    (&frame, Connection::try_open_with_timeout(&broker.address(), timeout).unwrap());
+                scope.spawn(move || {
+                    connection.send_raw(frame).unwrap();
+                    connection.receive().unwrap();
+                    let heap_mib = status_kib(process_id, "RssAnon") / 1024;
+                    assert!(heap_mib <= 256, "{api:?}: the heap has {heap_mib} MiB");
+                });
+            }
+        });
     }
 }
 

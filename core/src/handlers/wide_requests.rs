@@ -1,0 +1,68 @@
+//! The node's memory budget for *wide* requests, which name very many partitions, topics or groups. Once decoded, such a
+//! request needs up to a hundred times its size on the wire, which is all that a shard's budget for requests counts.
+//!
+//! Shared by all shards. Other requests never touch it.
+//!
+//! Invariant: a wide request starts only while the budget is not exhausted, so it is exceeded by one request at most.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use chronik_net::codec::request_elements;
+
+/// Number of array elements from which a request is wide.
+const ELEMENTS_MIN: usize = 512;
+
+/// Memory for one element: its decoded form, its part of the messages between shards, and its response.
+const ELEMENT_BYTES: usize = 300;
+
+/// The longest that a Fetch waits for records while wide requests use more than half of the budget.
+const SCARCE_WAIT_MS_MAX: i32 = 500;
+
+static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WideRequestBudget {
+    pub(crate) limit_bytes: usize,
+}
+
+/// The memory of one wide request, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct WideRequestPermit {
+    budget: WideRequestBudget,
+    bytes: usize,
+}
+
+/// The request must wait until another wide request has completed.
+#[derive(Debug)]
+pub(crate) struct BudgetExhausted;
+
+impl WideRequestBudget {
+    /// Admits the request in `frame`. Only a wide one gets a permit.
+    pub(crate) fn admit(self, frame: &[u8]) -> Result<Option<WideRequestPermit>, BudgetExhausted> {
+        let elements = if frame.len() < ELEMENTS_MIN { 0 } else { request_elements(frame) };
+        if elements < ELEMENTS_MIN {
+            return Ok(None);
+        }
+        let bytes = elements * ELEMENT_BYTES;
+        let charge = |used_bytes| (used_bytes < self.limit_bytes).then_some(used_bytes + bytes);
+        // ORDER: relaxed is sufficient, because the counter guards no data.
+        match USED_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge) {
+            Ok(_) => Ok(Some(WideRequestPermit { budget: self, bytes })),
+            Err(_) => Err(BudgetExhausted),
+        }
+    }
+}
+
+impl WideRequestPermit {
+    /// Shortens the wait of a Fetch that might otherwise keep other wide requests from starting.
+    pub(crate) fn limit_wait_ms(&self, wait_ms: i32) -> i32 {
+        let is_scarce = USED_BYTES.load(Ordering::Relaxed) > self.budget.limit_bytes / 2;
+        if is_scarce { wait_ms.min(SCARCE_WAIT_MS_MAX) } else { wait_ms }
+    }
+}
+
+impl Drop for WideRequestPermit {
+    fn drop(&mut self) {
+        USED_BYTES.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
