@@ -39,6 +39,7 @@ mod few_open_files;
 mod field_report_000;
 mod field_report_001;
 mod first_release;
+mod gate;
 mod gone_for_good;
 mod group_assignors;
 mod group_clients;

@@ -39,7 +39,7 @@ fn readme_is_short_and_begins_with_how_to_run_the_broker() {
         std::fs::read_to_string(paths::repository().join(".ci/run")).expect(".ci/run can be read");
     assert!(ci_script.contains(test), ".ci/run runs the README's test command");
     assert!(blocks.contains(&vec!["tests/run-ignored".to_owned()]), "it shows how to run the ignored tests");
-    assert!(ci_script.contains("\ntests/run-ignored --yes\n"), ".ci/run runs the ignored tests");
+    assert!(ci_script.contains(" tests/run-ignored --yes\n"), ".ci/run --all runs the ignored tests");
     // The program that bench/compare starts is tested by tests/tests/exclusive/bench_compare.rs.
     let compare = std::fs::read_to_string(paths::repository().join("bench/compare"))
         .expect("bench/compare can be read");
