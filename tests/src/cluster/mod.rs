@@ -66,7 +66,8 @@ impl Default for Options {
         // need that delay, because they know when their members have joined.
         let short_rebalance_delay = ("group.initial.rebalance.delay.ms".to_string(), "200".to_string());
         Self {
-            shards: vec![4, 5, 4],
+            // A node with up to four shards fills 72 MiB of WAL for each at its start, which would saturate the disk.
+            shards: vec![5, 6, 5],
             kafka: vec![short_rebalance_delay],
             runtimes: Vec::new(),
             settings: vec!["replication_factor = 3".into(), "min_insync_replicas = 2".into()],
@@ -84,7 +85,7 @@ impl Options {
     #[must_use]
     pub fn five_nodes() -> Self {
         let racks = (1..).zip(["a", "a", "b", "c", "c"].map(str::to_owned)).collect();
-        Self { shards: vec![4, 6, 4, 5, 4], racks, ..Self::default() }
+        Self { shards: vec![5, 6, 5, 7, 5], racks, ..Self::default() }
     }
 
     /// Shortens the group intervals so that rebalances finish within a second.
