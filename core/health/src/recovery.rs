@@ -12,7 +12,7 @@ pub const RECOVERIES_PER_REQUEST_MAX: usize = 500;
 pub struct RecoveryRequest {
     /// Topics, each with one partition or with all. If there are none, every partition is selected.
     pub partitions: Vec<(String, Option<i32>)>,
-    /// The nodes whose disks are gone for good. If there are any, only partitions with a replica on one of them are
+    /// The nodes whose disks are permanently lost. If there are any, only partitions with a replica on one of them are
     /// selected, and a partition that has a replica on another node that is down waits for that node.
     pub dead_nodes: Vec<i32>,
     /// Whether to carry out the recovery. Otherwise nothing is changed.

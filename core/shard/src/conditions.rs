@@ -63,9 +63,11 @@ impl Shard {
         for (&group, partition) in
             context.partitions.iter().filter(|(group, _)| **group != RaftGroupId::METADATA)
         {
+            // A recovery keeps surviving copies that no longer belong to the partition.
+            let is_assigned = partition.members.iter().any(|member| member.node == context.node);
             if context.lost_files.contains_key(&group) {
                 add(Kind::ReplicaCorrupt, group, "replicas on this node have lost files");
-            } else if self.is_leaderless(partition) {
+            } else if self.is_leaderless(partition) && is_assigned {
                 add(Kind::PartitionsOffline, group, "replicas on this node have no leader");
             }
             // A replica that is catching up has yet to get the entry that explains its log start.

@@ -31,6 +31,7 @@ use super::memory::MemoryUse;
 use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
 use super::open::CorruptReplica;
 use super::partition::{Partition, Waiter, WaiterKind};
+use super::pause::PauseGuard;
 use super::remote::Remote;
 use super::replication::{LogStarts, replaced_replicas};
 use super::shutdown::Stopping;
@@ -84,6 +85,7 @@ pub(crate) struct ShardContext {
     /// The subset of `nodes_up` that runs an older chronik version ([`super::Event::OlderNode`]).
     pub(super) older_protocol_versions: BTreeMap<NodeId, u16>,
     pub(super) health: Arc<ClusterHealth>,
+    pub(super) pause: PauseGuard,
     pub(super) step_changes: StepChanges,
     pub(super) memory: MemoryUse,
     pub(super) disk_space: DiskSpace,
@@ -296,7 +298,7 @@ impl ShardContext {
         let assigned = self.partition_view(group).map_or(0, |view| view.replicas.len() - view.adding.len());
         let recovery = self.partition_key(group).and_then(|key| self.snapshot.recovery(key));
         let restored = recovery.zip(self.partition_view(group)).map_or(0, |(recovery, view)| {
-            if recovery.is_refilling { view.target().len() } else { recovery.nodes.len() }
+            if recovery.is_at_last_step() { view.target().len() } else { recovery.nodes.len() }
         });
         configured.min(assigned.max(restored).max(voter_count))
     }

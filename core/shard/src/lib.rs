@@ -52,6 +52,7 @@ pub mod message;
 pub use chronik_core_shard_metrics as metrics;
 pub mod open;
 pub use chronik_core_shard_partition as partition;
+mod pause;
 mod recovery;
 mod remote;
 pub mod replication;
@@ -133,6 +134,7 @@ impl Shard {
         // Tick before serving anything, so that a leader that was suspended steps down first
         // (core/docs/safety.md, rule 22).
         self.context.driver.tick(now.mono_ms);
+        self.detect_pause();
         match event {
             Event::Request { call, request } => self.on_request(call, request),
             Event::TurnDurable(write_number) => {
@@ -164,6 +166,7 @@ impl Shard {
                 self.with_controller(|controller, context| controller.request_metadata(context, wait))
             }
             Event::MetadataKnown(wait, is_metadata_current) => {
+                self.on_metadata_request_done(wait, is_metadata_current);
                 self.coordinators.on_metadata_available(&mut self.context, wait, is_metadata_current);
             }
             Event::Leaders(events) => {
@@ -226,6 +229,11 @@ impl Shard {
             return self.context.reply(call, Reply::Unavailable);
         }
         match request {
+            Request::Group { partition, .. } | Request::Transaction { partition, .. }
+                if self.context.pause.is_metadata_stale() && self.context.leader_term(partition).is_ok() =>
+            {
+                self.context.reply(call, Reply::Unavailable)
+            }
             Request::Produce(slice) => self.clients.produce(&mut self.context, call, slice),
             Request::Fetch(slice) => self.clients.fetch(&mut self.context, call, slice, None),
             Request::FetchFrom { slice, rack } => {

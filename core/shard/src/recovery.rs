@@ -4,11 +4,12 @@
 //! Invariants:
 //! - Once the metadata has the recovery, the earlier replicas exchange no message and accept no record.
 //! - They keep their files until the recovered replica leads and is verified, because another of them may have to be
-//!   chosen, or to repair it.
+//!   chosen, or to repair it. The intact ones keep them until it has also been copied.
 
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::membership::{ReplicaMessage, ReplicaReport, ReplicaStatus};
+use chronik_core_metadata::snapshot::PartitionView;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 
 use crate::context::ShardContext;
@@ -21,11 +22,21 @@ const RETRY_MS: u64 = 50;
 impl ShardContext {
     /// Returns whether a local replica is one of the earlier members of a partition that is being recovered.
     pub(crate) fn is_earlier_member(&self, key: PartitionKey, peer: PeerId) -> bool {
+        if self.snapshot.surviving_peer(key) == Some(peer) {
+            return true;
+        }
         let Some(recovery) = self.snapshot.awaited_recovery(key) else { return false };
         let Some(view) = self.snapshot.partition(&key.0, key.1) else { return false };
         let is_local = |peer| view.replicas.contains(&Replica { node: self.node, peer });
         // A partition that starts empty on this node replaces what the node has.
-        peer < recovery.peer && is_local(peer) && (recovery.source.is_some() || !is_local(recovery.peer))
+        let is_listed = is_local(peer) || recovery.source == Some(peer);
+        peer < recovery.peer && is_listed && (recovery.source.is_some() || !is_local(recovery.peer))
+    }
+
+    /// Returns the replica that this shard keeps of a partition, which during a recovery need not be assigned.
+    pub(crate) fn kept_peer_id(&self, key: PartitionKey, view: &PartitionView) -> Option<PeerId> {
+        let is_owner = || self.partition_keys.contains_key(&view.group) && self.is_registered(&self.snapshot);
+        self.local_peer_id(view).or_else(|| self.snapshot.surviving_peer(key).filter(|_| is_owner()))
     }
 
     /// Returns whether a partition is being recovered from a copy, which must be verified before any other is given up.
@@ -49,7 +60,7 @@ impl ShardContext {
             .collect()
     }
 
-    /// Returns whether the local replica of a Raft group is such a member.
+    /// Returns whether the local replica of a Raft group is an earlier member, which only keeps its records.
     #[inline]
     pub(crate) fn is_frozen(&self, group: RaftGroupId) -> bool {
         self.snapshot.has_recoveries()

@@ -45,6 +45,7 @@ impl Shard {
         // ORDER: replay missed ticks before anything is answered or expires, so that a leader that was
         // suspended steps down (core/docs/safety.md, rule 22).
         self.context.driver.tick(now.mono_ms);
+        self.detect_pause();
         self.clients.acknowledge_local(&mut self.context);
         self.fire_timers();
         self.context.resume_leaders();
@@ -279,6 +280,7 @@ impl Shard {
         self.health.check(&mut self.context);
         self.advance_lost_files();
         self.storage.announce_corruption(&mut self.context);
+        self.refresh_metadata_after_pause();
         self.continue_recovered_replicas();
         self.replication.compare_log_starts(&mut self.context);
         let requests = self.replication.request_new_peer_ids(&self.context);

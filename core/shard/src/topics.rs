@@ -45,7 +45,7 @@ impl Shard {
             self.coordinators.configure(&self.context);
         }
         let has_new_exclusions = snapshot.has_new_exclusions(&self.context.snapshot);
-        self.context.snapshot = snapshot;
+        let previous = std::mem::replace(&mut self.context.snapshot, snapshot);
         self.coordinators.set_topics(&self.context);
         let mut newest_group = None;
         for change in changes {
@@ -62,11 +62,11 @@ impl Shard {
                 }
                 Change::TopicDeleted(topic) => self.on_topic_deleted(topic),
                 Change::ReplicasPlaced(topic, partition_index) => {
-                    self.on_replicas_assigned(topic, *partition_index)
+                    self.on_replicas_assigned(PartitionKey(topic.id, *partition_index))
                 }
                 Change::BrokerReturned(_, assigned) => {
                     assigned.iter().for_each(|(topic, partition_index)| {
-                        self.on_replicas_assigned(topic, *partition_index)
+                        self.on_replicas_assigned(PartitionKey(topic.id, *partition_index))
                     });
                 }
                 Change::ConfigsChanged(ConfigScope::Topic(id)) => {
@@ -82,6 +82,12 @@ impl Shard {
         }
         if has_new_exclusions {
             self.exclude_replicas();
+            // A surviving copy is not assigned, so no change of the assignment need announce its end.
+            for (key, _) in previous.recoveries().filter(|(key, _)| previous.surviving_peer(*key).is_some()) {
+                if self.context.snapshot.surviving_peer(key).is_none() {
+                    self.on_replicas_assigned(key);
+                }
+            }
         }
         let rates = |config: &BrokerConfig| {
             (config.leader_replication_throttled_rate, config.follower_replication_throttled_rate)
@@ -163,12 +169,11 @@ impl Shard {
 
     /// Applies a changed replica assignment: the local replica is added, removed, or updated with the new
     /// members.
-    fn on_replicas_assigned(&mut self, topic: &Topic, partition_index: i32) {
-        let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
-        let Ok(index) = usize::try_from(partition_index) else { return };
+    fn on_replicas_assigned(&mut self, key: PartitionKey) {
+        let Some(view) = self.context.snapshot.topic_by_id(&key.0).cloned() else { return };
+        let Ok(index) = usize::try_from(key.1) else { return };
         let Some(partition) = view.partitions.get(index) else { return };
         let (group, own_peer) = (partition.group, self.context.local_peer_id(partition));
-        let key = PartitionKey(topic.id, partition_index);
         let is_kept = |peer| Some(peer) == own_peer || self.context.is_earlier_member(key, peer);
         if self.context.corrupt.get(&group).is_some_and(|corrupt| is_kept(corrupt.peer)) {
             // Only other replicas changed. This corrupt replica waits for a new peer id: it has lost its log

@@ -23,6 +23,7 @@ use rand::rngs::SmallRng;
 use super::completeness::{self, IncompleteWal};
 use super::start::StartError;
 use crate::config::server::Peer;
+use crate::metadata::balancer::PartitionKey;
 use crate::metadata::freshness::Freshness;
 use crate::metadata::security::CredentialChange;
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder};
@@ -273,10 +274,11 @@ fn clean_up(
 ) -> Result<(), StartError> {
     let mut local_partitions = BTreeSet::from([metadata_identity()]);
     for topic in snapshot.topics.values() {
-        let partitions = topic.partitions.iter().enumerate();
-        let partitions = partitions.filter(|(_, view)| view.replica_on(setup.node).is_some());
-        local_partitions
-            .extend(partitions.map(|(number, view)| partition_identity(topic, number as i32, view.group)));
+        let partitions = (0..).zip(&topic.partitions).filter(|(index, view)| {
+            view.replica_on(setup.node).is_some()
+                || snapshot.surviving_peer(PartitionKey(topic.id, *index)).is_some()
+        });
+        local_partitions.extend(partitions.map(|(index, view)| partition_identity(topic, index, view.group)));
     }
     // If a checkpoint refers to a directory, another topic id in it is corruption, and not a deleted topic's.
     let has_checkpoint = |partition: &&PartitionIdentity| {

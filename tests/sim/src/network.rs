@@ -72,7 +72,7 @@ pub struct Network {
     /// The nodes that cannot connect to another node, although that node can connect to them.
     blocked: BTreeSet<(usize, usize)>,
     /// Paused nodes, with the start time of each pause.
-    paused: BTreeMap<usize, u64>,
+    pub(crate) paused: BTreeMap<usize, u64>,
     /// Nodes whose machine is powered off. They do not respond at all, not even to refuse a connection.
     powered_off: BTreeMap<usize, ()>,
     /// Maximum message latency, in microseconds.

@@ -10,7 +10,7 @@ use chronik_core_health::recovery::RecoveryRequest;
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::{Command, PartitionAssignment, Replica, RequestId};
 use chronik_core_metadata::controller::{Controller, Plan, PlanContext};
-use chronik_core_metadata::membership::{ReplicaReport, ReplicaStatus};
+use chronik_core_metadata::membership::{ReplicaReport, ReplicaStatus, is_replaced};
 use chronik_core_metadata::requests::ReassignmentReport;
 use chronik_core_metadata::snapshot::{PartitionView, SnapshotBuilder};
 use chronik_core_metadata::state::{Broker, MetadataState};
@@ -18,7 +18,7 @@ use chronik_raft::driver::MemberChange;
 use chronik_raft::membership::{Members, Step, next_step};
 use chronik_tests::topics::str_bytes;
 use chronik_wal::planted::InternalBug;
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, Term};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Term};
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -82,7 +82,7 @@ struct Model {
 }
 
 impl Model {
-    fn new(replica_count: i32) -> Self {
+    fn new(replica_count: i32, node_count: i32) -> Self {
         let mut model = Self {
             state: MetadataState::default(),
             builder: SnapshotBuilder::new(NodeId(3), 1, BTreeMap::new()),
@@ -93,7 +93,7 @@ impl Model {
             learners: Vec::new(),
             last_id: 0,
         };
-        (1..=4).for_each(|node| model.register(NodeId(node)));
+        (1..=node_count).for_each(|node| model.register(NodeId(node)));
         let replicas = Vec::from_iter(
             (1..=replica_count).map(|node| Replica { node: NodeId(node), peer: PeerId(10 + node as u64) }),
         );
@@ -156,8 +156,14 @@ impl Model {
                 .filter(|replica| !snapshot.is_lost(*replica))
                 .map(|replica| replica.peer);
             let is_kept = |peer| {
+                let replica = Replica { node: *node, peer };
+                let is_survivor = snapshot.recovery(KEY).is_some_and(|one| {
+                    one.survivors.contains(&replica)
+                        && !(one.is_refilling && is_replaced(replica, &view.replicas))
+                });
                 Some(peer) == assigned
-                    || recovery.is_some() && view.replicas.contains(&Replica { node: *node, peer })
+                    || is_survivor
+                    || recovery.is_some() && view.replicas.contains(&replica)
             };
             self.copies.retain(|other, copy| other != node || is_kept(copy.peer));
             if let Some(peer) =
@@ -203,6 +209,9 @@ impl Model {
             assert!(recovery.source.is_none_or(|source| source == copy.peer));
             (copy.peer, copy.is_caught_up) = (recovery.peer, true);
             (self.voters, self.learners) = (vec![recovery.peer], Vec::new());
+            return true;
+        }
+        if self.plan(|controller, context| controller.plan_recovery_steps(context.snapshot)) {
             return true;
         }
         let Some(leader) = self.leader() else { return false };
@@ -260,12 +269,14 @@ impl Model {
                     peer: copy.peer,
                     last_entry,
                     voters,
+                    end_offset: KafkaOffset(copy.has_record.into()),
                     ..ReplicaReport::default()
                 })
             })
         };
         let reports = live_nodes.iter().map(|node| ((GROUP, *node), status(node))).collect();
-        let request = RecoveryRequest { partitions: Vec::new(), dead_nodes: vec![1, 2], accepts_loss: true };
+        let dead_nodes = (1..=4).filter(|node| *node <= 2 || !live_nodes.contains(&NodeId(*node))).collect();
+        let request = RecoveryRequest { partitions: Vec::new(), dead_nodes, accepts_loss: true };
         self.last_id += 1;
         let id = RequestId { node: NodeId(3), incarnation: 1, sequence: self.last_id as u64 };
         let had_leader = self.leader().is_some();
@@ -362,7 +373,7 @@ impl Model {
 
 fn explore_all(length: usize) -> Result<usize, String> {
     let explore = |replicas| {
-        Model::new(replicas)
+        Model::new(replicas, 4)
             .explore(&mut Vec::new(), length)
             .map_err(|reason| format!("{replicas} replicas, {reason}"))
     };
@@ -378,6 +389,36 @@ fn every_sequence_of_four_actions_is_safe() {
 #[ignore = "slow: run tests/run-ignored"]
 fn every_sequence_of_five_actions_is_safe() {
     chronik_tests::report(&format!("{} sequences", explore_all(5).unwrap()));
+}
+
+/// Loses two of four replicas, and then the recovered one after each possible number of steps.
+fn lose_the_recovered_replica() -> Result<(), String> {
+    use Action::*;
+    (0..25).try_for_each(|steps| {
+        let mut model = Model::new(4, 7);
+        for action in [LoseDisk(1), LoseDisk(2), Recover, Progress(steps), LoseDisk(3), Recover, Progress(40)]
+        {
+            model.act(action)?;
+        }
+        let is_served = model.leader().is_some_and(|leader| leader.has_record);
+        (is_served && !model.builder.current().has_recoveries())
+            .then_some(())
+            .ok_or_else(|| format!("after {steps} steps, the record is not served: {:?}", model.copies))
+    })
+}
+
+#[test]
+fn a_survivor_stays_until_the_recovered_replica_has_been_copied() {
+    lose_the_recovered_replica().unwrap();
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_survivor_that_is_replaced_at_once_is_found() {
+    InternalBug::plant(Some(InternalBug::SurvivorsReplacedAtOnce));
+    let found = lose_the_recovered_replica();
+    InternalBug::plant(None);
+    assert!(found.as_ref().is_err_and(|reason| reason.contains("not served")), "{found:?}");
 }
 
 #[test]

@@ -432,6 +432,7 @@ fn planted_bugs_of_large_clusters_are_found() {
         (InternalBug::CancelledCopyCounts, 28),
         (InternalBug::EarlyTakeover, 1),
         (InternalBug::LogStartsNotCompared, 1),
+        (InternalBug::PauseIgnored, 1),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::server_binary;
@@ -257,6 +258,64 @@ fn a_partial_copy_that_ends_before_its_log_start_is_not_continued() {
     });
     cluster.fill("t", 0, 2, 10);
     assert_eq!(cluster.readable("t"), 2);
+}
+
+#[test]
+fn nodes_that_were_given_up_while_paused_acknowledge_nothing() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("thawed");
+    cluster.create_on_nodes("one", &[&[4]], &[]);
+    cluster.create_on_nodes("three", &[&[4, 5, 3]], &[]);
+    let mut connections =
+        [(4, "one"), (4, "three"), (5, "three")].map(|(node, topic)| (cluster.connect(node), topic));
+    [4, 5].into_iter().for_each(|node| cluster.pause(node));
+    cluster.wait("both partitions are recovered", FORMATION_TIMEOUT, |cluster| {
+        let arguments = ["cluster", "recover-partitions", "--dead-nodes", "4,5", "--accept-loss", "-b"];
+        let output = Command::new(server_binary()).args(arguments).arg(cluster.address(1)).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("recovered 2")
+    });
+    // The nodes hear nothing of the recovery until the others resume.
+    (1..=3).for_each(|node| cluster.pause(node));
+    [4, 5].into_iter().for_each(|node| cluster.resume(node));
+    for _ in 0..30 {
+        for (connection, topic) in &mut connections {
+            let response = connection.produce(topic, 0, batch(&["late"]));
+            assert!(!response.is_ok_and(|response| response.error == ErrorCode::None), "{topic}");
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    (1..=3).for_each(|node| cluster.resume(node));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+}
+
+#[test]
+fn a_second_recovery_continues_from_the_copy_that_the_first_has_not_chosen() {
+    let _machine = lock::machine_shared();
+    let options = Options::five_nodes().shards(&[5; 7]).kafka("follower.replication.throttled.rate", "10000");
+    let mut cluster = Cluster::start_with("second-recovery", options);
+    fill_segments(&mut cluster, &[1, 2, 4, 5]);
+    cluster.run_command("topic alter t --config follower.replication.throttled.replicas=*");
+    let recover = |cluster: &mut Cluster, dead_nodes: &str| {
+        cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+            let command = format!("cluster recover-partitions --dead-nodes {dead_nodes} --accept-loss");
+            cluster.try_command(&command).1.contains("recovered 1")
+        });
+    };
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    recover(&mut cluster, "4,5");
+    cluster.wait("it is copied from node 1 to other nodes", FORMATION_TIMEOUT, |cluster| {
+        matches!(cluster.replicas("t", 0)[..], [1, 3 | 6, _])
+    });
+    cluster.stop(2);
+    cluster.restart(2);
+    cluster.kill(1);
+    recover(&mut cluster, "1,4,5");
+    assert_eq!(cluster.readable("t"), 5);
+    cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
+    cluster.wait("it has four replicas again", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
+            && cluster.replicas("t", 0) == [2, 3, 6, 7]
+    });
 }
 
 #[test]

@@ -232,6 +232,10 @@ pub enum InternalBug {
     EarlyTakeover,
     /// Replicas do not compare their log starts.
     LogStartsNotCompared,
+    /// A node that was paused accepts records before it knows whether its partitions were recovered elsewhere.
+    PauseIgnored,
+    /// The surviving copies that a recovery has not chosen are replaced before the chosen one has been copied.
+    SurvivorsReplacedAtOnce,
 }
 
 #[cfg(debug_assertions)]

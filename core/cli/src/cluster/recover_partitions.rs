@@ -39,10 +39,11 @@ const INTERNAL_TOPICS: [(&str, &str); 4] = [
     ("_schemas", "register the lost schemas again under their old ids, before any new one"),
 ];
 
-/// Bring back partitions that have lost the majority of their replicas for good.
+/// Bring back partitions that have permanently lost the majority of their replicas.
 ///
 /// Each partition continues from its most complete surviving copy, and gets its other replicas back. Records that only
-/// the lost replicas had are lost. Partitions that can elect a leader are not changed. Exit status: 0 if no selected
+/// the lost replicas had are lost. A partition that can elect a leader is changed only if it waits for older records
+/// from a node in --dead-nodes. Exit status: 0 if no selected
 /// partition is left without a leader, or for a dry run; otherwise 1.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("selection").required(true).multiple(true))]
@@ -53,7 +54,7 @@ pub struct RecoverPartitionsArgs {
     /// Recover only these partitions of the topics, separated by commas.
     #[arg(long, value_name = "PARTITIONS", value_delimiter = ',', requires = "topic")]
     partition: Vec<i32>,
-    /// Recover the partitions that had replicas on these nodes, whose disks are gone for good. Separate the ids by
+    /// Recover the partitions that had replicas on these nodes, whose disks are permanently lost. Separate the ids by
     /// commas.
     #[arg(long, value_name = "NODES", value_delimiter = ',', group = "selection")]
     dead_nodes: Vec<i32>,
@@ -93,13 +94,14 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     let timeout = Duration::from_secs(timeout_secs);
     let (deadline, mut run, mut error) = (Deadline::after(timeout), RecoveryRun::new(args.request()), None);
     let preview = RecoveryRequest { accepts_loss: false, ..args.request() };
+    let mut was_repeated = false;
     let planned = if args.accept_loss {
-        send(&mut client, &preview, Deadline::after(timeout.min(RETRY_TIME)))?
+        send(&mut client, &preview, Deadline::after(timeout.min(RETRY_TIME)), &mut false)?
     } else {
         Vec::new()
     };
     while let Some(request) = run.next_request().filter(|_| error.is_none()) {
-        match send(&mut client, &request, Deadline::after(timeout.min(RETRY_TIME))) {
+        match send(&mut client, &request, Deadline::after(timeout.min(RETRY_TIME)), &mut was_repeated) {
             Ok(results) => run.on_response(results),
             Err(failure) if run.results.is_empty() => return Err(failure),
             // What has been given up so far must still be shown.
@@ -110,8 +112,10 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     }
     // If a response is lost with its controller, the retry finds nothing to do for the partitions that it has recovered.
     let reported = BTreeSet::from_iter(run.results.iter().map(name));
-    let is_unreported =
-        |result: &PartitionRecovery| is_recovered(result) && !reported.contains(&name(result));
+    let may_lack_results = was_repeated && error.is_none();
+    let is_unreported = |result: &PartitionRecovery| {
+        may_lack_results && is_recovered(result) && !reported.contains(&name(result))
+    };
     let unreported = Vec::from_iter(planned.into_iter().filter(is_unreported));
     if !unreported.is_empty() {
         let count = unreported.len();
@@ -132,6 +136,7 @@ fn send(
     client: &mut Client,
     request: &RecoveryRequest,
     deadline: Deadline,
+    was_repeated: &mut bool,
 ) -> Result<Vec<PartitionRecovery>, Failure> {
     let json = serde_json::to_vec(request).map_err(|error| Failure::Refused(error.to_string()))?;
     let request = UpdateFeaturesRequest::default()
@@ -151,10 +156,13 @@ fn send(
                     "the cluster runs a version that cannot recover partitions: upgrade its nodes".to_owned()
                 }
             },
-            Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => continue,
+            Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => {
+                *was_repeated = true;
+                continue;
+            }
             Some(error) if error.is_retriable() => format!(
-                "no active controller responds ({reason}); if a majority of all nodes is gone for good, use `cluster \
-                 recover --unsafe`"
+                "no active controller can recover the partitions ({reason}); if a majority of all nodes is permanently \
+                 lost, use `cluster recover --unsafe`"
             ),
             Some(_) => reason,
         }));
@@ -238,7 +246,7 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
                 .to_owned(),
         );
         warnings.push(
-            "switch off the nodes that are given up: a frozen or isolated one may still accept records"
+            "switch off the nodes that are given up: one that runs, but is cut off, may still accept records"
                 .to_owned(),
         );
         warnings.push(

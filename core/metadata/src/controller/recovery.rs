@@ -3,9 +3,10 @@
 //!
 //! ```text
 //! request ─▶ inspection of the replicas ─▶ mark, and one new replica as the target ─▶ it takes over the chosen log, leads and verifies it
-//!         ─▶ it reports the reassignment as complete ─▶ the other replicas are added ─▶ the mark is cleared
+//!         ─▶ it reports the reassignment as complete ─▶ replicas are added on nodes without a survivor ─▶ one is in sync
+//!         ─▶ the survivors are replaced too ─▶ the mark is cleared
 //! ```
-//! Invariant: until the new replica leads, the earlier ones keep their files, so another of them can be chosen.
+//! Invariant: until the new replica has been copied, the other survivors stay, so that one of them can be chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,23 +14,21 @@ use std::sync::Arc;
 use chronik_core_health::recovery::{
     PartitionRecovery, RECOVERIES_PER_REQUEST_MAX, RecoveryAction, RecoveryRequest,
 };
+use chronik_wal_format::planted::InternalBug;
 use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId, Term};
 
 use super::reassign::{replica_count, with_peer_ids};
 use super::{Controller, Plan};
 use crate::balancer::PartitionKey;
 use crate::command::{Command, Replica, RequestId};
-use crate::membership::selection::{Evidence, Selection, select};
-use crate::membership::{Recovery, ReplicaReports, ReplicaStatus, is_replaced};
+use crate::membership::selection::{Evidence, Selection, select, survivors};
+use crate::membership::{BLIND_TERM_INCREASE, Recovery, ReplicaReports, ReplicaStatus, is_replaced};
 use crate::snapshot::{Snapshot, TopicView};
 use crate::state::{MetadataState, Partition, Topic};
 use crate::store::StoreChange;
 
 /// Distance from the highest known term. The lost replicas may have held elections that no survivor has seen.
 const TERM_INCREASE: u64 = 1_000;
-
-/// The distance if no term of the partition is known at all.
-const BLIND_TERM_INCREASE: u64 = 100_000;
 
 /// A partition that a request selects.
 struct Selected<'a> {
@@ -69,10 +68,9 @@ impl Controller {
             }
         }
         let mut replicas = Vec::new();
-        for Selected { partition, .. } in selected(state, &request) {
-            replicas.extend(
-                holders(state, partition).intersection(live_nodes).map(|node| (partition.group, *node)),
-            );
+        for one in selected(state, &request) {
+            let holders = holders(state, &copies(state, &one));
+            replicas.extend(holders.intersection(live_nodes).map(|node| (one.partition.group, *node)));
         }
         Ok((request, replicas))
     }
@@ -94,17 +92,24 @@ impl Controller {
         let mut substitutes = Substitutes::new(&before, live_nodes, &self.hints.full_nodes);
         let (mut state, mut commands, mut results, mut recovered_count) =
             (before.clone(), Vec::new(), Vec::new(), 0);
+        let mut reuses_offsets = false;
         for one in selected(&before, request) {
-            let earlier = before.recovery(one.key);
+            let (earlier, copies) = (before.recovery(one.key), copies(&before, &one));
             let evidence = Evidence {
                 partition: one.partition,
-                holders: holders(&before, one.partition),
+                holders: holders(&before, &copies),
+                copies,
                 live_nodes,
                 dead_nodes: &dead_nodes,
                 reports,
                 awaited: earlier.as_ref().filter(|recovery| !recovery.is_refilling),
             };
-            let Some((mut result, source)) = decide(&one, &evidence, snapshot, &mut substitutes) else {
+            let wanted = match earlier.as_ref().filter(|recovery| !recovery.is_at_last_step()) {
+                Some(recovery) => recovery.nodes.clone(),
+                None => one.partition.target().iter().map(|replica| replica.node).collect(),
+            };
+            let Some((mut result, source)) = decide(&one, &evidence, &wanted, snapshot, &mut substitutes)
+            else {
                 continue;
             };
             match result.node.map(NodeId).filter(|_| request.accepts_loss) {
@@ -129,7 +134,9 @@ impl Controller {
                     recovered_count += 1;
                     let nodes = result.replicas.iter().copied().map(NodeId).collect();
                     let term = recovery_term(&one, &evidence, snapshot);
-                    let mut begin = state.begin_recovery(one.key, (node, source), term, nodes);
+                    let survivors = if source.is_some() { survivors(&evidence) } else { Vec::new() };
+                    let mut begin = state.begin_recovery(one.key, (node, source), term, nodes, survivors);
+                    reuses_offsets = true;
                     begin.extend(state.announce_loss(&one.topic.name));
                     assert!(
                         state.apply_batch(&begin).iter().all(Result::is_ok),
@@ -141,7 +148,7 @@ impl Controller {
             }
             results.push(result);
         }
-        if !commands.is_empty() && state.store_generation() > 0 {
+        if reuses_offsets && state.store_generation() > 0 {
             // A restore then ignores the objects that hold the lost offsets (rule 37).
             commands.push(Command::ChangeStore { change: StoreChange::generation_began(generation) });
         }
@@ -149,11 +156,15 @@ impl Controller {
         self.finish_request(commands, response, Vec::new(), Some(id))
     }
 
-    /// Advances the recoveries whose topics were deleted, or whose reassignments an older controller has completed.
-    pub fn plan_recovery_steps(&mut self) -> Plan<()> {
+    /// Advances the recoveries whose survivors are no longer needed, whose topics were deleted, or whose reassignments an
+    /// older controller has completed.
+    pub fn plan_recovery_steps(&mut self, snapshot: &Snapshot) -> Plan<()> {
         let (mut state, mut commands) = (self.speculative.clone(), Vec::new());
         for (key, recovery) in self.speculative.recoveries() {
-            let steps = next_steps(&state, key, recovery);
+            let steps = match may_replace_survivors(&state, snapshot, key, &recovery) {
+                true => refill(&state, key, Recovery { survivors: Vec::new(), ..recovery }),
+                false => next_steps(&state, key, recovery),
+            };
             state.apply_batch(&steps);
             commands.extend(steps);
         }
@@ -196,17 +207,24 @@ fn selected<'a>(state: &'a MetadataState, request: &RecoveryRequest) -> Vec<Sele
     state.topics().values().flat_map(of_topic).filter(is_selected).collect()
 }
 
-/// Returns the nodes whose registered directories may have a copy of a partition.
-fn holders(state: &MetadataState, partition: &Partition) -> BTreeSet<NodeId> {
-    let is_kept =
-        |replica: &&Replica| !is_replaced(**replica, &partition.replicas) && !state.is_lost(**replica);
-    partition.replicas.iter().filter(is_kept).map(|replica| replica.node).collect()
+/// Returns the replicas of a partition, and the survivors that a recovery keeps beside them.
+fn copies(state: &MetadataState, one: &Selected<'_>) -> Vec<Replica> {
+    let (assigned, recovery) = (&one.partition.replicas, state.recovery(one.key));
+    let survivors = recovery.iter().flat_map(|recovery| recovery.kept_survivors(assigned));
+    assigned.iter().copied().chain(survivors.filter(|survivor| !assigned.contains(survivor))).collect()
+}
+
+/// Returns the nodes whose registered directories may have one of these copies.
+fn holders(state: &MetadataState, copies: &[Replica]) -> BTreeSet<NodeId> {
+    let is_kept = |replica: &&Replica| !is_replaced(**replica, copies) && !state.is_lost(**replica);
+    copies.iter().filter(is_kept).map(|replica| replica.node).collect()
 }
 
 /// Returns what happens to a partition, and the replica that it continues from. Returns `None` if it needs no recovery.
 fn decide(
     one: &Selected<'_>,
     evidence: &Evidence<'_>,
+    wanted: &[NodeId],
     snapshot: &Snapshot,
     substitutes: &mut Substitutes<'_>,
 ) -> Option<(PartitionRecovery, Option<PeerId>)> {
@@ -214,7 +232,7 @@ fn decide(
         let status = evidence.reports.get(&(one.partition.group, **node));
         matches!(status, Some(ReplicaStatus::Intact(report)) if report.has_earlier_files)
     };
-    let nodes: BTreeSet<NodeId> = one.partition.replicas.iter().map(|replica| replica.node).collect();
+    let nodes: BTreeSet<NodeId> = evidence.copies.iter().map(|replica| replica.node).collect();
     let mut result = PartitionRecovery {
         topic: one.topic.name.to_string(),
         partition: one.key.1,
@@ -260,13 +278,11 @@ fn decide(
                 "its only copy is corrupt: once the loss is accepted here, stop node {node}, run `log repair --accept-loss` \
                  on its data directory, and start it"
             ));
-            let on_node = one.partition.replicas.iter().filter(|replica| replica.node == node);
+            let on_node = evidence.copies.iter().filter(|replica| replica.node == node);
             (RecoveryAction::AwaitsRepair, on_node.map(|replica| (node, replica.peer)).max())
         }
     };
-    let target = || one.partition.target().iter().map(|replica| replica.node).collect();
-    let wanted: Vec<NodeId> = evidence.awaited.map_or_else(target, |earlier| earlier.nodes.clone());
-    let replicas = substitutes.replace_missing(&wanted, source.map(|(node, _)| node));
+    let replicas = substitutes.replace_missing(wanted, source.map(|(node, _)| node));
     let first_live = || replicas.iter().copied().find(|node| evidence.live_nodes.contains(node));
     let Some(node) = source.map(|(node, _)| node).or_else(first_live) else {
         let reason = "no node can take the partition: every node that is up is drained or has a full disk";
@@ -327,14 +343,66 @@ fn next_steps(state: &MetadataState, key: PartitionKey, recovery: Recovery) -> V
     if partition.is_reassigning() {
         return Vec::new();
     }
-    let nodes: Vec<NodeId> =
-        recovery.nodes.iter().copied().filter(|node| state.brokers().contains_key(node)).collect();
-    let replicas = with_peer_ids(&nodes, partition, state);
-    if recovery.is_refilling || replicas.is_empty() || replicas == *partition.replicas {
+    if recovery.is_at_last_step() || recovery.is_refilling && is_overruled(partition, &recovery) {
         return vec![recovery.command(key, false)];
     }
-    let refilling = Recovery { is_refilling: true, ..recovery }.command(key, true);
-    vec![refilling, Command::PlaceReplicas { id: key.0, partition: key.1, replicas }]
+    let mut survivors = recovery.survivors.clone();
+    survivors.retain(|survivor| !is_replaced(*survivor, &partition.replicas));
+    let is_copy_target = |node: &NodeId| {
+        state.brokers().contains_key(node)
+            && !survivors.iter().chain(&*partition.replicas).any(|one| one.node == *node)
+    };
+    if recovery.is_refilling
+        || !recovery.nodes.iter().any(is_copy_target)
+        || InternalBug::SurvivorsReplacedAtOnce.is_planted()
+    {
+        survivors.clear();
+    }
+    refill(state, key, Recovery { survivors, ..recovery })
+}
+
+/// Returns whether an operator has assigned a partition to other nodes than its recovery would.
+fn is_overruled(partition: &Partition, recovery: &Recovery) -> bool {
+    partition
+        .target()
+        .iter()
+        .any(|replica| replica.peer != recovery.peer && !recovery.nodes.contains(&replica.node))
+}
+
+/// Returns whether a recovered partition has a second copy, or cannot get one without replacing its survivors.
+fn may_replace_survivors(
+    state: &MetadataState,
+    snapshot: &Snapshot,
+    key: PartitionKey,
+    recovery: &Recovery,
+) -> bool {
+    let Some((partition, view)) = state.partition(&key.0, key.1).zip(snapshot.partition(&key.0, key.1))
+    else {
+        return false;
+    };
+    let mut added = view.adding.iter().map(|replica| replica.node);
+    let is_down = |node: NodeId| snapshot.fenced.contains(&node) || !snapshot.brokers.contains_key(&node);
+    recovery.is_refilling
+        && !recovery.survivors.is_empty()
+        && snapshot.recovery(key) == Some(recovery)
+        && !is_overruled(partition, recovery)
+        && (added.clone().any(|node| view.in_sync.contains(&node)) || added.all(is_down))
+}
+
+/// Returns the commands that add replicas on those of a recovery's nodes that have no survivor.
+fn refill(state: &MetadataState, key: PartitionKey, recovery: Recovery) -> Vec<Command> {
+    let mut commands = Vec::from_iter(state.end_recovery(key));
+    let Some(partition) = state.partition(&key.0, key.1) else { return commands };
+    let mut nodes = recovery.nodes.clone();
+    nodes.retain(|node| {
+        state.brokers().contains_key(node) && recovery.survivors.iter().all(|one| one.node != *node)
+    });
+    let replicas = with_peer_ids(&nodes, partition, state);
+    if !replicas.is_empty() && replicas != partition.target() {
+        commands.push(Recovery { is_refilling: true, ..recovery }.command(key, true));
+        commands.push(Command::PlaceReplicas { id: key.0, partition: key.1, replicas });
+    }
+    commands
 }
 
 /// Chooses nodes for the replicas whose own nodes are not up.

@@ -3,10 +3,12 @@
 //! They are stored as features, which every version can read and preserves:
 //!
 //! ```text
-//! directory.NODE.DIRECTORY_ID.FIRST_PEER                    level 1
-//! recovery.TOPIC_ID.PARTITION.SOURCE.PEER.TERM.NODE,NODE,…  level 1, then 2 while refilling; SOURCE is 0 for none
-//! recovery.share_group_state                                level 1, once a partition of that topic has been recovered
+//! directory.NODE.DIRECTORY_ID.FIRST_PEER                            level 1
+//! recovery.TOPIC_ID.PARTITION.SOURCE.PEER.TERM.NODE,…[.NODE:PEER]…  level 1, then 2 while refilling
+//! recovery.share_group_state                                        level 1, once that topic has had a recovery
 //! ```
+//! SOURCE is 0 for none, and each NODE:PEER is a survivor.
+//!
 //! Invariant: a node has at most one mark, and so has a partition.
 
 use std::collections::BTreeMap;
@@ -14,6 +16,7 @@ use std::collections::BTreeMap;
 use chronik_wal_format::types::{NodeId, PeerId, Term};
 use uuid::Uuid;
 
+use super::is_replaced;
 use crate::balancer::PartitionKey;
 use crate::command::{Command, Replica};
 use crate::names::{SCHEMAS, SHARE_STATE};
@@ -47,18 +50,40 @@ pub struct Recovery {
     pub term: Term,
     /// The nodes that get replicas once it leads.
     pub nodes: Vec<NodeId>,
+    /// The intact earlier members, including the source. They stay on their nodes, assigned or not, until the partition
+    /// has a second copy elsewhere, because a new replica on such a node starts empty.
+    pub survivors: Vec<Replica>,
     /// Whether it leads, and those replicas are being added.
     pub is_refilling: bool,
 }
 
 impl Recovery {
+    /// Returns whether all the replicas have been assigned, so that the recovery ends with the reassignment.
+    #[must_use]
+    pub fn is_at_last_step(&self) -> bool {
+        self.is_refilling && self.survivors.is_empty()
+    }
+
+    /// Returns the survivors that are kept while a partition has these replicas. An operator may have assigned a new
+    /// replica to the node of one.
+    pub(crate) fn kept_survivors<'a>(
+        &'a self,
+        assigned: &'a [Replica],
+    ) -> impl Iterator<Item = Replica> + 'a {
+        self.survivors.iter().copied().filter(|one| !self.is_refilling || !is_replaced(*one, assigned))
+    }
+
     /// Returns the command that sets or clears the mark.
     pub(crate) fn command(&self, PartitionKey(topic, partition): PartitionKey, is_set: bool) -> Command {
-        let Self { source, peer, term, nodes, is_refilling } = self;
+        let Self { source, peer, term, nodes, survivors, is_refilling } = self;
+        let survivors = String::from_iter(survivors.iter().map(|one| format!(".{}:{}", one.node, one.peer)));
         let (source, nodes) =
             (source.unwrap_or_default(), Vec::from_iter(nodes.iter().map(NodeId::to_string)));
         Command::SetFeature {
-            name: format!("{RECOVERY}{topic}.{partition}.{source}.{peer}.{term}.{}", nodes.join(",")),
+            name: format!(
+                "{RECOVERY}{topic}.{partition}.{source}.{peer}.{term}.{}{survivors}",
+                nodes.join(",")
+            ),
             level: if is_set { 1 + i16::from(*is_refilling) } else { 0 },
         }
     }
@@ -103,7 +128,12 @@ fn parse_recovery(feature: &str, level: i16) -> Option<(PartitionKey, Recovery)>
     let (source, peer, term) = (PeerId(number()?), PeerId(number()?), Term(number()?));
     let nodes = parts.next()?.split(',').map(|node| node.parse().ok().map(NodeId)).collect::<Option<_>>()?;
     let source = Some(source).filter(|source| source.0 > 0);
-    Some((key, Recovery { source, peer, term, nodes, is_refilling: level > 1 }))
+    let survivor = |part: &str| {
+        let (node, peer) = part.split_once(':')?;
+        Some(Replica { node: NodeId(node.parse().ok()?), peer: PeerId(peer.parse().ok()?) })
+    };
+    let survivors = parts.map(survivor).collect::<Option<_>>()?;
+    Some((key, Recovery { source, peer, term, nodes, survivors, is_refilling: level > 1 }))
 }
 
 /// A mark counts only for its own directory, because an older controller may have registered another one since.
@@ -184,12 +214,13 @@ impl MetadataState {
         (node, source): (NodeId, Option<PeerId>),
         term: Term,
         nodes: Vec<NodeId>,
+        survivors: Vec<Replica>,
     ) -> Vec<Command> {
         let (PartitionKey(id, partition), (_, peer)) = (key, self.next_ids());
         let recorded = self.partition(&id, partition).and_then(|partition| partition.leader);
         let term = recorded.map_or(term, |(recorded, _)| term.max(Term(recorded.0 + 1)));
         let commands = [
-            Recovery { source, peer, term, nodes, is_refilling: false }.command(key, true),
+            Recovery { source, peer, term, nodes, survivors, is_refilling: false }.command(key, true),
             Command::PlaceReplicas { id, partition, replicas: vec![Replica { node, peer }] },
             // This makes every node ignore the earlier leaders, and stores the term for a later recovery.
             Command::RecordLeader { id, partition, term, leader: node, in_sync: Vec::new() },

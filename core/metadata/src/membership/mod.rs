@@ -23,6 +23,9 @@ use crate::command::Replica;
 use crate::snapshot::{PartitionView, Snapshot};
 use crate::state::MetadataState;
 
+/// Distance between a recovery's term and the last one that is known, if no surviving replica has reported a term.
+pub const BLIND_TERM_INCREASE: u64 = 100_000;
+
 /// What a metadata snapshot has about lost replicas and recoveries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipView {
@@ -44,7 +47,8 @@ impl MembershipView {
 }
 
 /// Returns whether a replica's node has a newer one among `replicas`, which has replaced it.
-pub(crate) fn is_replaced(replica: Replica, replicas: &[Replica]) -> bool {
+#[must_use]
+pub fn is_replaced(replica: Replica, replicas: &[Replica]) -> bool {
     replicas.iter().any(|other| other.node == replica.node && other.peer > replica.peer)
 }
 
@@ -106,6 +110,13 @@ impl Snapshot {
         self.recovery(key).filter(|recovery| !recovery.is_refilling)
     }
 
+    /// Returns the earlier member of a partition that this node keeps for a recovery.
+    #[must_use]
+    pub fn surviving_peer(&self, key: PartitionKey) -> Option<PeerId> {
+        let mut survivors = self.recovery(key)?.kept_survivors(&self.partition(&key.0, key.1)?.replicas);
+        survivors.find(|one| one.node == self.node && !self.is_lost(*one)).map(|one| one.peer)
+    }
+
     /// Returns the lowest peer id whose messages can still matter to a partition. After a recovery, that shuts out every
     /// earlier member, whatever its term.
     #[must_use]
@@ -114,7 +125,7 @@ impl Snapshot {
         self.awaited_recovery(key).map(|recovery| recovery.peer).or_else(|| members.min()).unwrap_or_default()
     }
 
-    /// Returns whether so many of a partition's replicas are down or lost that it cannot have a leader. During a
+    /// Returns whether too many of a partition's replicas are down or lost for it to have a leader. During a
     /// reassignment, the voters are not known exactly, and this is true only if no likely set of them has a majority.
     #[must_use]
     pub fn lacks_majority(&self, view: &PartitionView) -> bool {

@@ -9,11 +9,14 @@ use std::collections::BTreeSet;
 use chronik_wal_format::types::{NodeId, RaftIndex};
 
 use super::{Recovery, ReplicaReport, ReplicaReports, ReplicaStatus};
+use crate::command::Replica;
 use crate::state::Partition;
 
 /// What is known about a partition's replicas.
 pub(crate) struct Evidence<'a> {
     pub(crate) partition: &'a Partition,
+    /// Its replicas, and the survivors that an earlier recovery has kept.
+    pub(crate) copies: Vec<Replica>,
     /// The nodes whose registered directories may have a copy.
     pub(crate) holders: BTreeSet<NodeId>,
     pub(crate) live_nodes: &'a BTreeSet<NodeId>,
@@ -37,13 +40,11 @@ pub(crate) enum Selection<'a> {
 }
 
 pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
-    let Evidence { partition, holders, live_nodes, dead_nodes, reports, awaited } = evidence;
+    let Evidence { partition, copies, holders, live_nodes, dead_nodes, reports, awaited } = evidence;
     let (mut intact, mut corrupt, mut silent) = (Vec::new(), Vec::new(), None);
     for node in holders.intersection(live_nodes).copied() {
         match reports.get(&(partition.group, node)) {
-            Some(ReplicaStatus::Intact(report))
-                if partition.replicas.iter().any(|one| one.peer == report.peer) =>
-            {
+            Some(ReplicaStatus::Intact(report)) if copies.iter().any(|one| one.peer == report.peer) => {
                 intact.push((node, report))
             }
             Some(ReplicaStatus::Absent) => {}
@@ -59,7 +60,11 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
             intact.iter().any(|(_, report)| is_recovered(report))
                 && partition.target().iter().all(|replica| replica.peer == recovery.peer)
         }
-        None => intact.iter().any(|(_, candidate)| candidate.leads || can_be_elected(candidate, &intact)),
+        None => {
+            let mut members = intact.clone();
+            members.retain(|(_, report)| partition.replicas.iter().any(|one| one.peer == report.peer));
+            members.iter().any(|(_, candidate)| candidate.leads || can_be_elected(candidate, &members))
+        }
     };
     if will_lead {
         let awaits_dead_node = |(node, report): (NodeId, &'a ReplicaReport)| {
@@ -85,7 +90,7 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
     let down = holders.difference(live_nodes).find(|node| !dead_nodes.contains(node));
     match (copy, down, &corrupt[..]) {
         (_, Some(node), _) if copy.is_none() || !dead_nodes.is_empty() => Selection::Blocked(format!(
-            "node {node} is down and has a replica: start it, or name it in --dead-nodes if it is gone for good"
+            "node {node} is down and has a replica: start it, or name it in --dead-nodes if it is permanently lost"
         )),
         (Some((node, report)), ..) => Selection::Copy(node, report),
         (None, _, [node]) if !dead_nodes.is_empty() => Selection::Corrupt(*node),
@@ -96,6 +101,15 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
         ),
         (None, _, []) => Selection::NoCopy(best),
     }
+}
+
+/// Returns the replicas that are up and have intact records.
+pub(crate) fn survivors(evidence: &Evidence<'_>) -> Vec<Replica> {
+    let has_records = |replica: &Replica| {
+        let status = evidence.reports.get(&(evidence.partition.group, replica.node));
+        matches!(status, Some(ReplicaStatus::Intact(one)) if one.peer == replica.peer && one.start_offset < one.end_offset)
+    };
+    evidence.copies.iter().copied().filter(has_records).collect()
 }
 
 /// A replica votes only for a candidate whose log is at least as complete as its own.

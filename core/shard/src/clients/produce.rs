@@ -218,6 +218,10 @@ impl ClientRequests {
             Ok(term) => term,
             Err(outcome) => return Some(outcome),
         };
+        if context.pause.is_metadata_stale() {
+            context.expect_sequence_gaps(item.group);
+            return Some(context.not_leader_outcome(item.group));
+        }
         if !matches!(item.header, HeaderTrust::Mirrored(_)) && context.is_mirror(item.group) {
             return Some(mirrored::read_only_rejection());
         }

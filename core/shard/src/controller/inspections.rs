@@ -192,7 +192,7 @@ impl ControllerHost {
         Inspection { request, reports, .. }: Inspection,
     ) {
         let InspectedRequest { requester, id, deadline_ms, purpose } = request;
-        let live_nodes = self.live_nodes(context);
+        let (live_nodes, silent_node) = (self.live_nodes(context), self.recently_silent_node(context));
         let Some(controller) = &mut self.controller else {
             return self.retry_with_next_leader(context, requester);
         };
@@ -202,8 +202,13 @@ impl ControllerHost {
                 self.decide_takeover(context, (requester, id), (node, broker), &reports, timeout_ms)
             }
             // No records are given up for a client that has been told of a timeout.
-            Purpose::Recovery(_) if timeout_ms == 0 => {
-                let reason = "the replicas did not respond in time".to_owned();
+            Purpose::Recovery(_) if timeout_ms == 0 || silent_node.is_some() => {
+                let reason = match silent_node {
+                    Some(node) => {
+                        format!("node {node} has only just stopped responding; try again in a few seconds")
+                    }
+                    None => "the replicas did not respond in time".to_owned(),
+                };
                 let reply = ControllerReply::Refused(ResponseError::RequestTimedOut, reason);
                 self.reply_without_change(context, requester, reply, timeout_ms)
             }

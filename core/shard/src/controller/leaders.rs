@@ -226,6 +226,17 @@ impl ControllerHost {
         self.schedule_periodic_tasks(context, 0);
     }
 
+    /// Returns a node that has fallen silent so recently that, if it is only paused, it would not notice (`pause.rs`).
+    pub(super) fn recently_silent_node(&self, context: &ShardContext) -> Option<NodeId> {
+        let fenced = &self.builder.current().fenced;
+        let mut announcers = self.leaders.last_announcement_ms.keys().copied();
+        announcers.find(|node| {
+            self.state.brokers().contains_key(node)
+                && !context.nodes_up.contains(node)
+                && !fenced.contains(node)
+        })
+    }
+
     /// Notes the number of shards of another node, for the assignment of new partitions.
     pub(crate) fn on_shard_count(&mut self, node: NodeId, count: u16) {
         self.builder.set_shard_count(node, count);

@@ -227,6 +227,7 @@ impl Shard {
             nodes_up: std::collections::BTreeSet::new(),
             older_protocol_versions: Default::default(),
             health: Arc::default(),
+            pause: Default::default(),
             jobs: BTreeMap::new(),
             timers: std::collections::BTreeSet::new(),
             next_number: 0,

@@ -54,13 +54,13 @@ impl Shard {
         recovered: &mut Recovered,
     ) -> Result<(), OpenError> {
         let view = &topic.partitions[partition_index];
-        let Some(local_peer) = self.context.local_peer_id(view) else { return Ok(()) };
+        let key = PartitionKey(topic.id, partition_index as i32);
+        let Some(local_peer) = self.context.kept_peer_id(key, view) else { return Ok(()) };
         let (group, identity) = (view.group, topics::identity(topic, partition_index as i32, view.group));
         let (recovered_group, wal_corruption) =
             (recovered.groups.remove(&group), recovered.damage.reason(group));
         let is_current = |recovered_group: &RecoveredGroup| {
-            let is_kept =
-                |peer| self.context.is_earlier_member(PartitionKey(topic.id, partition_index as i32), peer);
+            let is_kept = |peer| self.context.is_earlier_member(key, peer);
             recovered_group.state.as_ref().is_none_or(|state| state.peer == local_peer || is_kept(state.peer))
         };
         let failure = match (wal_corruption, &recovered_group) {

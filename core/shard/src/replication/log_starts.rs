@@ -84,7 +84,7 @@ impl ShardContext {
             replicas.filter(|replica| replica.node != self.node && !partition.gone.contains(&replica.peer));
         let with_offsets =
             others.map(|replica| (*replica, reported.and_then(|all| all.get(&replica.peer)).copied()));
-        // Nobody waits for a new replica that has not caught up.
+        // No replica waits for a new one that has not caught up.
         let is_new = |replica: &Replica| {
             self.partition_view(partition.group).is_some_and(|view| view.adding.contains(replica))
                 && self

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::membership::is_replaced;
 use chronik_raft::driver::{MemoryCapacity, Outgoing, entry_bytes};
 use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::error::StepError;
@@ -299,9 +300,7 @@ fn try_register_sender(context: &mut ShardContext, group: RaftGroupId, peer: Pee
 /// node has one data directory, so the older replica was lost with the node's previous directory or log
 /// (core/docs/safety.md, rule 8).
 pub(crate) fn replaced_replicas(assigned: &[Replica]) -> Vec<PeerId> {
-    let is_newer = |other: &Replica, one: &Replica| other.node == one.node && other.peer > one.peer;
-    let replaced = assigned.iter().filter(|one| assigned.iter().any(|other| is_newer(other, one)));
-    replaced.map(|replica| replica.peer).collect()
+    assigned.iter().filter(|one| is_replaced(**one, assigned)).map(|replica| replica.peer).collect()
 }
 
 /// Returns the memory used by the entries of an append, in bytes.

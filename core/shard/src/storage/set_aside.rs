@@ -3,7 +3,7 @@
 //! Invariant: they stay until the replacement is complete or the topic is deleted. If the disk cannot hold both
 //! copies, only those records are freed that the successor has received, which its leader has read and verified.
 //! Records that the successor lacks stay until a user's retention or DeleteRecords has passed them. If the partition is
-//! recovered meanwhile, they stay for good, because it may continue from a copy that has fewer records.
+//! recovered meanwhile, they are never removed, because it may continue from a copy that has fewer records.
 
 use std::path::PathBuf;
 

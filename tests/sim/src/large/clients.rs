@@ -24,7 +24,7 @@ use super::ledger::Acknowledged;
 use super::{Stage, Theme, partitions};
 use crate::clients::records::{SentBatch, TopicPartition, decode_records};
 use crate::clients::requests::{fetch_item, group_request};
-use crate::setup::node_number;
+use crate::setup::{node_id, node_number};
 use crate::world::World;
 
 /// Time after which the request of a check is sent again.
@@ -33,7 +33,8 @@ const CHECK_TIMEOUT_US: u64 = 2_000_000;
 /// A request in flight whose response matters.
 #[derive(Debug)]
 pub(super) enum Call {
-    Produce(RaftGroupId, SentBatch, PeerId),
+    /// A batch, the replica to which it was sent, and when.
+    Produce(RaftGroupId, SentBatch, PeerId, u64),
     /// The request of the first check, and when it was sent.
     Check(u64),
 }
@@ -88,7 +89,7 @@ impl World {
             ProduceItem { group, records: batch.encode(), header: HeaderTrust::Claimed, transaction: None };
         let request =
             Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 1_500, items: vec![item] });
-        self.call(node, group, request, Some(Call::Produce(group, batch, leader)));
+        self.call(node, group, request, Some(Call::Produce(group, batch, leader, self.now_us())));
         Some(())
     }
 
@@ -161,7 +162,7 @@ impl World {
         let (call, at_us) = (self.large.calls.remove(&id), self.now_us());
         let check = if let Stage::Verify(checks) = &mut self.large.stage { checks.front_mut() } else { None };
         let is_passed = match (call, reply, check) {
-            (Some(Call::Produce(group, batch, leader)), Reply::Produce(outcomes), check)
+            (Some(Call::Produce(group, batch, leader, sent_us)), Reply::Produce(outcomes), check)
                 if outcomes[0].error == ErrorCode::None =>
             {
                 self.model.acknowledged += batch.count;
@@ -169,7 +170,7 @@ impl World {
                 for (offset, record) in
                     (outcomes[0].base_offset.0..).zip(batch.first_record_number..).take(batch.count as usize)
                 {
-                    let acknowledged = Acknowledged { record, leader, at_us };
+                    let acknowledged = Acknowledged { record, leader, sent_us, at_us };
                     ledger
                         .acknowledge(offset, acknowledged)
                         .map_err(|reason| format!("group {group}: {reason}"))?;
@@ -235,6 +236,12 @@ impl World {
                 self.large.ledgers.entry(view.group).or_default().accept_loss(recovery.peer, i64::MAX);
                 continue;
             };
+            if let Some((frozen, since_us)) = self.large.frozen
+                && self.network.paused.get(&frozen) == Some(&since_us)
+                && let Some(replica) = view.replica_on(node_id(frozen))
+            {
+                self.large.ledgers.entry(view.group).or_default().give_up_frozen(replica.peer, since_us);
+            }
             // With named nodes, the recovery waits for every other copy, and so must keep all that they have committed.
             let is_kept = |peer: PeerId| !is_unclean || Some(peer) == recovery.source;
             let survivors = view

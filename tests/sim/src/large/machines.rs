@@ -14,13 +14,16 @@ use chronik_wal::types::RaftGroupId;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::{Rng, RngCore};
 
-use super::{RACKS, Theme, partitions};
+use super::{RACKS, Stage, Theme, partitions};
 use crate::checks::members::has_exact_voters;
 use crate::setup::{DATA_DIR, node_id, node_number};
 use crate::world::{World, WorldEvent};
 
 /// Number of members below which no node is removed.
 const MEMBERS_MIN: usize = 5;
+
+/// Time for which a frozen node stays paused.
+const FREEZE_US: u64 = 6_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
@@ -135,7 +138,7 @@ impl World {
         self.switch_on(node);
     }
 
-    /// Returns whether the metadata quorum keeps its majority with so many more members leaving, and disks lost.
+    /// Returns whether the metadata quorum keeps its majority if `leaving` more members leave, and `lost` more disks are lost.
     fn keeps_majority(&self, leaving: usize, lost: usize) -> bool {
         // A node that was added in this round may not be a voter yet.
         let is_voter = |node: &usize| {
@@ -187,6 +190,9 @@ impl World {
             if !is_voter || !self.keeps_majority(0, 1) || !self.large.affected.insert(node) {
                 continue;
             }
+            if !is_late && self.rng.random_bool(0.15) && self.freeze(node) {
+                continue;
+            }
             self.count(if is_late { "late disks" } else { "disk wiped" });
             let disk = self.mount_empty_disk(node);
             // A disk that was taken for lost may turn up again.
@@ -195,6 +201,20 @@ impl World {
                 self.switch_on(node);
             }
         }
+    }
+
+    /// Pauses a node until the round ends, and prolongs the round until the operator can give the node up.
+    fn freeze(&mut self, node: usize) -> bool {
+        let now_us = self.now_us();
+        let Stage::Work(until_us) = &mut self.large.stage else { return false };
+        if self.large.frozen.is_some() || !self.nodes[node].is_up() || self.nodes[node].is_paused {
+            return false;
+        }
+        *until_us = (now_us + FREEZE_US).max(*until_us);
+        self.large.frozen = Some((node, now_us));
+        self.count("nodes frozen");
+        self.pause(node);
+        true
     }
 
     /// Mounts a disk again, or starts a machine that has lost its disk with an empty one.

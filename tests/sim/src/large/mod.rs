@@ -56,11 +56,11 @@ const INSPECTION_US: u64 = 200_000;
 enum Theme {
     /// Nodes start before their disks are mounted.
     LateDisks,
-    /// Disks are gone for good. With `is_unclean`, the operator also asks for unclean elections.
+    /// Disks are permanently lost, or the operator takes a paused node for dead. With `is_unclean`, the operator also asks for unclean elections.
     LostDisks { is_unclean: bool },
     /// Replicas of one partition lose their oldest segment, and are repaired with `log repair`.
     LostSegments,
-    /// One replica has a flipped bit that nobody has read.
+    /// One replica has a flipped bit that has not been read.
     FlippedBit,
 }
 
@@ -86,6 +86,8 @@ pub(crate) struct LargeRun {
     voters: BTreeSet<usize>,
     /// The nodes whose disks are lost or late in this round.
     affected: BTreeSet<usize>,
+    /// One of those nodes that is only paused, and since when.
+    frozen: Option<(usize, u64)>,
     /// A partition that is corrupt in this round, and one of the nodes on which it is.
     corrupt: Option<(RaftGroupId, usize)>,
     ledgers: BTreeMap<RaftGroupId, Ledger>,
@@ -107,6 +109,7 @@ impl LargeRun {
             machines: (0..plan.nodes).map(|node| Machine::new(node >= plan.initial_nodes())).collect(),
             voters: BTreeSet::new(),
             affected: BTreeSet::new(),
+            frozen: None,
             corrupt: None,
             ledgers: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -198,7 +201,7 @@ impl World {
         let theme =
             *themes[..if self.large.rounds == 0 { 2 } else { 4 }].choose(&mut self.rng).expect("a theme");
         tracing::info!(?theme, "a round begins");
-        (self.large.theme, self.large.corrupt) = (theme, None);
+        (self.large.theme, self.large.corrupt, self.large.frozen) = (theme, None, None);
         self.large.affected.clear();
         self.large.machines.iter_mut().for_each(|machine| machine.has_returned = false);
         self.large.rounds += 1;

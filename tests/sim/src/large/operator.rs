@@ -127,7 +127,11 @@ impl World {
     fn recover_partitions(&mut self, snapshot: &Snapshot, is_unclean: bool) {
         let has_replica =
             |node: &NodeId| partitions(snapshot).iter().any(|(.., view)| view.replica_on(*node).is_some());
-        let lost = self.large.affected.iter().filter(|node| !self.large.machines[**node].has_returned);
+        let has_thawed = |node: usize| {
+            self.large.frozen.is_some_and(|(frozen, _)| frozen == node) && !self.nodes[node].is_paused
+        };
+        let lost = (self.large.affected.iter())
+            .filter(|node| !self.large.machines[**node].has_returned && !has_thawed(**node));
         let dead_nodes: Vec<i32> =
             lost.copied().map(node_id).filter(has_replica).map(|node| node.0).collect();
         if !matches!(self.large.theme, Theme::LostDisks { .. }) || dead_nodes.is_empty() {

@@ -18,6 +18,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use chronik_core_metadata::membership::BLIND_TERM_INCREASE;
 use chronik_raft::sole_voter_configuration;
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::LogStart;
@@ -37,9 +38,6 @@ use crate::metadata::image;
 use crate::metadata::state::MetadataState;
 use crate::node::outdated;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
-
-/// Distance from the last recorded term, for a partition of which this node has no replica.
-const BLIND_TERM_INCREASE: u64 = 100_000;
 
 /// A planned recovery, before it is carried out.
 pub struct Recovery<'a> {
@@ -141,13 +139,14 @@ impl Recovery<'_> {
                 let (group, key) = (partition.group, PartitionKey(topic.id, index));
                 state.end_recovery(key).iter().for_each(|command| apply(&mut state, command));
                 let partition_id = partition_identity(topic, index, group);
-                let Some(local_replica) = partition.replica_on(node).filter(|one| !snapshot.is_lost(*one))
-                else {
+                let assigned = partition.replica_on(node).filter(|one| !snapshot.is_lost(*one));
+                let survivor = snapshot.surviving_peer(key).map(|peer| Replica { node, peer });
+                let Some(local_replica) = assigned.or(survivor) else {
                     self.summary.elsewhere.push(partition_id.directory_name());
                     if topic.is_internal() {
                         let known = partition.leader.map_or(0, |leader| leader.epoch.0.unsigned_abs());
                         let term = Term(u64::from(known) + BLIND_TERM_INCREASE);
-                        let commands = state.begin_recovery(key, (node, None), term, vec![node]);
+                        let commands = state.begin_recovery(key, (node, None), term, vec![node], Vec::new());
                         commands.iter().for_each(|command| apply(&mut state, command));
                     }
                     continue;
