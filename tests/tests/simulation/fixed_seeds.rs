@@ -19,6 +19,15 @@ fn a_lost_leader_is_reported_without_an_election() {
     run(&RunPlan::mixed(7_200_208, 3)).unwrap_or_else(|reason| panic!("{reason}"));
 }
 
+/// In these runs, a paused controller is asked for the current metadata, a node misses the removal of one that it has fenced,
+/// a replaced directory registers again, and a follower cannot prepare its next WAL segment.
+#[test]
+fn large_clusters_that_once_failed() {
+    for seed in [301_044, 300_076, 303_093, 303_195] {
+        run(&RunPlan::large(seed)).unwrap_or_else(|reason| panic!("{reason}"));
+    }
+}
+
 /// In this run, a delayed write puts an older generation back into the store's `owner` object.
 #[test]
 fn a_restore_includes_objects_uploaded_under_an_outdated_claim() {

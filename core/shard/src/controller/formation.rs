@@ -76,7 +76,7 @@ impl ControllerHost {
             Decision::Register { through } => {
                 self.forwards.set_leader_hint(Some(through));
                 match self.registration.refusal.clone() {
-                    Some(reason) => self.report_join_status(context, &reason, true),
+                    Some((reason, is_error)) => self.report_join_status(context, &reason, is_error),
                     None => self.report_join_status(context, "this node is joining its cluster", false),
                 }
                 return self.register(context);

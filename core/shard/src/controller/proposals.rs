@@ -100,8 +100,11 @@ impl ControllerHost {
         // DescribeQuorum needs no quorum contact. Its response names the leader that produced it, so a
         // response from a former leader is not misleading.
         let is_describe_quorum = matches!(plan.response, ControllerReply::DescribeQuorum(_));
-        let needs_quorum_check =
-            has_no_commands && !is_describe_quorum && context.lacks_quorum_contact(RaftGroupId::METADATA);
+        // After a pause, Raft has already stepped down, and this controller resigns only in the next step.
+        let is_leader =
+            matches!(context.driver.leadership(RaftGroupId::METADATA), Some(Leadership::Leader { .. }));
+        let may_be_deposed = !is_leader || context.lacks_quorum_contact(RaftGroupId::METADATA);
+        let needs_quorum_check = has_no_commands && !is_describe_quorum && may_be_deposed;
         if needs_quorum_check {
             context.driver.request_quorum_check(RaftGroupId::METADATA);
         }

@@ -28,8 +28,8 @@ pub struct Registration {
     backoff_ms: u64,
     /// The time since which there has been no active controller to register with.
     leaderless_since_ms: Option<u64>,
-    /// Why the last attempt was refused.
-    pub(super) refusal: Option<String>,
+    /// Why the last attempt has failed, and whether that is an error.
+    pub(super) refusal: Option<(String, bool)>,
 }
 
 impl ControllerHost {
@@ -114,9 +114,10 @@ impl ControllerHost {
         registration.refusal = None;
         if let ControllerReply::Refused(error, reason) = reply {
             let reason = format!("this node is not registered: {reason}");
-            registration.refusal = Some(reason.clone());
             // A timeout is routine during an election, and the next attempt follows.
-            self.report_join_status(context, &reason, *error != ResponseError::RequestTimedOut);
+            let is_error = *error != ResponseError::RequestTimedOut;
+            registration.refusal = Some((reason.clone(), is_error));
+            self.report_join_status(context, &reason, is_error);
         }
     }
 }

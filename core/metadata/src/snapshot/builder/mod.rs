@@ -121,6 +121,7 @@ impl SnapshotBuilder {
         self.dirty = true;
         self.next_snapshot.cluster_id = state.cluster_id().cloned();
         self.next_snapshot.brokers = Arc::clone(state.brokers());
+        Arc::make_mut(&mut self.next_snapshot.fenced).retain(|node| state.brokers().contains_key(node));
         self.next_snapshot.draining = Arc::clone(state.draining());
         if !is_planted(Bug::RightsOutliveImage) || self.next_snapshot.security.is_unused() {
             self.next_snapshot.security = Arc::clone(state.security());
