@@ -17,6 +17,8 @@ pub struct RecoveryRequest {
     pub dead_nodes: Vec<i32>,
     /// Whether to carry out the recovery. Otherwise nothing is changed.
     pub accepts_loss: bool,
+    /// Whether a partition without a copy starts empty although the object store may have its records.
+    pub discards_objects: bool,
 }
 
 /// What happens to a partition that has no majority.
@@ -70,7 +72,8 @@ pub struct PartitionRecovery {
 #[derive(Debug)]
 pub struct RecoveryRun {
     first: Option<RecoveryRequest>,
-    dead_nodes: Vec<i32>,
+    /// The first request, without its partitions.
+    template: RecoveryRequest,
     deferred: Vec<(String, Option<i32>)>,
     /// The results so far. A selected partition without one needs no recovery.
     pub results: Vec<PartitionRecovery>,
@@ -80,8 +83,8 @@ impl RecoveryRun {
     /// Begins a recovery.
     #[must_use]
     pub fn new(request: RecoveryRequest) -> Self {
-        let dead_nodes = request.dead_nodes.clone();
-        Self { first: Some(request), dead_nodes, deferred: Vec::new(), results: Vec::new() }
+        let template = RecoveryRequest { partitions: Vec::new(), ..request.clone() };
+        Self { first: Some(request), template, deferred: Vec::new(), results: Vec::new() }
     }
 
     /// Returns the next request to send, if one is needed.
@@ -89,8 +92,7 @@ impl RecoveryRun {
         self.first.take().or_else(|| {
             let partitions =
                 self.deferred.split_off(self.deferred.len().saturating_sub(RECOVERIES_PER_REQUEST_MAX));
-            let request =
-                RecoveryRequest { partitions, dead_nodes: self.dead_nodes.clone(), accepts_loss: true };
+            let request = RecoveryRequest { partitions, ..self.template.clone() };
             (!request.partitions.is_empty()).then_some(request)
         })
     }

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chronik_core_shard::{Event, JobId};
-use chronik_wal::tiered::{Footer, ObjectKey, Selector, StoreError, StoreRequest, StoreResponse, layout};
+use chronik_wal::tiered::{
+    Footer, History, ObjectKey, Selector, StoreError, StoreRequest, StoreResponse, layout,
+};
 use rand::Rng;
 
 use super::world::{Phase, World, WorldEvent};
@@ -195,6 +197,12 @@ impl World {
                 return Ok(self.visible_object(&path).map(|object| StoreResponse::Size(object.len() as u64)));
             }
             StoreRequest::Get(path, range) => {
+                if let Some(directory) = History::requested_directory(&path) {
+                    let names = self.store.objects.keys();
+                    return Ok(Ok(History::response(
+                        names.filter_map(|name| name.strip_prefix(directory)?.strip_prefix('/')),
+                    )));
+                }
                 self.count("objects read");
                 let Ok(object) = self.visible_object(&path) else { return Ok(Err(StoreError::NotFound)) };
                 let mut data = object[range.start as usize..object.len().min(range.end as usize)].to_vec();

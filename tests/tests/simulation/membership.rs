@@ -276,7 +276,7 @@ impl Model {
         };
         let reports = live_nodes.iter().map(|node| ((GROUP, *node), status(node))).collect();
         let dead_nodes = (1..=4).filter(|node| *node <= 2 || !live_nodes.contains(&NodeId(*node))).collect();
-        let request = RecoveryRequest { partitions: Vec::new(), dead_nodes, accepts_loss: true };
+        let request = RecoveryRequest { dead_nodes, accepts_loss: true, ..RecoveryRequest::default() };
         self.last_id += 1;
         let id = RequestId { node: NodeId(3), incarnation: 1, sequence: self.last_id as u64 };
         let had_leader = self.leader().is_some();

@@ -6,9 +6,10 @@ use chronik_net::codec::ApiKey;
 use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::documents::Page;
+use chronik_tests::store::{TIERED_TOPIC_CONFIGS, wait_until_remote};
 use chronik_tests::topics::str_bytes;
 use chronik_tests::transactions::{committed_offset, find_coordinator};
-use chronik_tests::{lock, program};
+use chronik_tests::{lock, paths, program};
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::{
     ElectLeadersRequest, ElectLeadersResponse, FindCoordinatorRequest, FindCoordinatorResponse,
@@ -140,6 +141,30 @@ fn a_chosen_partition_is_recovered_and_its_old_replicas_may_return() {
     [4, 5].into_iter().for_each(|node| cluster.spawn(node));
     cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!(cluster.readable("orders"), 40);
+}
+
+#[test]
+fn a_partition_that_only_the_store_has_starts_empty_once_its_objects_are_discarded() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("discarded-bucket");
+    let mut options = Options::five_nodes().kafka("log.retention.check.interval.ms", "200");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with("discarded-objects", options);
+    cluster.create_on_nodes("t", &[&[4], &[1]], &TIERED_TOPIC_CONFIGS);
+    for (partition, node) in [(0, 4), (1, 1)] {
+        cluster.fill("t", partition, 5, 10);
+        wait_until_remote(&mut cluster.connect(node), "t", partition);
+    }
+    lose(&mut cluster, &[4, 5]);
+    let [discard] = &commands_of("Records in the object store")[..] else { panic!("one command") };
+    cluster.wait("the partition keeps its objects", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command(discard.trim_end_matches(" --discard-objects")).1.contains("t-0 stays offline")
+    });
+    assert!(cluster.run_command(discard).contains("ALL RECORDS"));
+    cluster.fill("t", 0, 2, 10);
+    let node = cluster.replicas("t", 0)[0];
+    wait_until_remote(&mut cluster.connect(node), "t", 0);
+    assert_eq!(cluster.readable("t"), 7);
 }
 
 #[test]

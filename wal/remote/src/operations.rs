@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use chronik_wal::tiered::{Selection, Selector, StoreError, StoreRequest, StoreResponse, layout};
+use chronik_wal::tiered::{History, Selection, Selector, StoreError, StoreRequest, StoreResponse, layout};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutPayload};
@@ -93,6 +93,11 @@ impl Client {
     }
 
     pub(crate) async fn execute(&self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
+        if let StoreRequest::Get(path, _) = &request
+            && let Some(directory) = History::requested_directory(path)
+        {
+            return Ok(History::response(self.list(directory).await?.iter().map(|(name, _)| &**name)));
+        }
         let is_write = matches!(request, StoreRequest::Put(..) | StoreRequest::Sweep(..));
         let result = match request {
             StoreRequest::Put(path, body) => {

@@ -7,7 +7,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
+use chronik_wal::tiered::{History, StoreError, StoreRequest, StoreResponse};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -150,6 +150,9 @@ impl Shared {
     async fn run(&self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
         let timeout_for_bytes = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN);
         let (semaphore, time_limit) = match &request {
+            StoreRequest::Get(path, _) if History::requested_directory(path).is_some() => {
+                (&self.write_permits, LIST_TIMEOUT)
+            }
             StoreRequest::Get(_, range) => {
                 (&self.read_permits, timeout_for_bytes(range.end.saturating_sub(range.start)))
             }

@@ -94,6 +94,20 @@ impl ProducerTable {
         })
     }
 
+    /// Returns the epoch and the marker that abort a transaction which is still open although the coordinator has verified
+    /// one of a later epoch. Its own marker was lost, and the later one would otherwise commit its records. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_marker(&self, producer_id: i64) -> Option<(i16, Marker)> {
+        let (producer, verification) =
+            (self.producers.get(&producer_id)?, self.verifications.get(&producer_id)?);
+        let marker = Marker { commits: false, coordinator_epoch: producer.newest_coordinator_epoch().max(0) };
+        (verification.is_granted
+            && producer.is_in_transaction()
+            && producer.newest_epoch() < verification.epoch)
+            .then_some((verification.epoch, marker))
+    }
+
     /// Records that the coordinator rejected the verification or did not reply.
     pub fn cancel_verification(&mut self, producer_id: i64, number: u64) {
         if self.verifications.get(&producer_id).is_some_and(|pending| pending.number == number) {

@@ -16,8 +16,11 @@ use std::fmt;
 use super::key::{ObjectId, ObjectKey};
 use super::list::ObjectList;
 use super::listing::Listing;
+use super::store::{StoreRequest, StoreResponse};
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, Term};
+
+const PREFIX: &str = "history.";
 
 /// The low bits of an object's number. A count that exceeds them only makes the object look a little later.
 const COUNT_BITS: u32 = 21;
@@ -79,9 +82,40 @@ impl History {
         self.end
     }
 
+    /// Returns the request for the history of a partition's directory. It is a `Get` of the markers' common prefix, which
+    /// names no object. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn request(directory: &str) -> StoreRequest {
+        StoreRequest::Get(format!("{directory}/{PREFIX}"), 0..0)
+    }
+
+    /// Returns the directory to list, if `path` is that of [`Self::request`]. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn requested_directory(path: &str) -> Option<&str> {
+        path.strip_suffix(PREFIX)?.strip_suffix('/')
+    }
+
+    /// Returns the response to [`Self::request`] for a directory with these names. Internal.
+    #[doc(hidden)]
+    pub fn response<'a>(names: impl Iterator<Item = &'a str>) -> StoreResponse {
+        let mut history = Self::default();
+        names.for_each(|name| history.add(name));
+        StoreResponse::Data(history.to_string().into())
+    }
+
+    /// Returns the log start in such a response. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_start_of(response: &StoreResponse) -> Option<KafkaOffset> {
+        let StoreResponse::Data(name) = response else { return None };
+        Some(Self::parse(str::from_utf8(name).ok()?)?.log_start)
+    }
+
     pub(super) fn parse(name: &str) -> Option<Self> {
         let numbers: Option<Vec<u64>> =
-            name.strip_prefix("history.")?.split('.').map(|part| part.parse().ok()).collect();
+            name.strip_prefix(PREFIX)?.split('.').map(|part| part.parse().ok()).collect();
         let [generation, log_start, end, term, number] = numbers?.try_into().ok()?;
         let offset = |number| i64::try_from(number).ok().map(KafkaOffset);
         Some(Self {
@@ -124,6 +158,6 @@ impl History {
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { generation, log_start, end, last_object_id: last } = self;
-        write!(f, "history.{generation}.{log_start}.{end}.{}.{}", last.term, last.number)
+        write!(f, "{PREFIX}{generation}.{log_start}.{end}.{}.{}", last.term, last.number)
     }
 }

@@ -64,6 +64,10 @@ pub struct RecoverPartitionsArgs {
     /// Carry out the recovery, although acknowledged records may be lost.
     #[arg(long)]
     accept_loss: bool,
+    /// Also start those partitions empty whose records only the object store may have. Their objects are deleted later,
+    /// even if a restored cluster still reads them.
+    #[arg(long)]
+    discard_objects: bool,
 }
 
 impl RecoverPartitionsArgs {
@@ -79,6 +83,7 @@ impl RecoverPartitionsArgs {
             partitions: partitions.collect(),
             dead_nodes: self.dead_nodes.clone(),
             accepts_loss: self.accept_loss,
+            discards_objects: self.discard_objects,
         }
     }
 }
@@ -250,7 +255,8 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
                 .to_owned(),
         );
         warnings.push(
-            "a transaction whose marker is lost hangs: find it with `kafka-transactions find-hanging`"
+            "a transaction whose marker is lost hangs: find it with `kafka-transactions find-hanging`, and abort it \
+             before its producer continues"
                 .to_owned(),
         );
     }

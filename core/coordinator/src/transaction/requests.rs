@@ -113,7 +113,14 @@ impl TransactionCoordinator {
                 self.queue_request(call, id, retry);
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => {
-                match value.prepare_init(previous_producer, unused_producer_id, timeout_ms, self.wall_ms) {
+                let may_have_lost_epochs = self.topics.may_have_lost_epochs(value.producer_id);
+                match value.prepare_init(
+                    previous_producer,
+                    unused_producer_id,
+                    may_have_lost_epochs,
+                    timeout_ms,
+                    self.wall_ms,
+                ) {
                     InitOutcome::Next(next) => self.begin_init_transition(call, id, next),
                     InitOutcome::NeedsProducerId => self.reply(call, TransactionResponse::NeedsProducerId),
                     InitOutcome::Fenced => self.reject(call, ErrorCode::ProducerFenced),

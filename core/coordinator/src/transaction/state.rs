@@ -146,11 +146,13 @@ impl TransactionValue {
                 && is_epoch_exhausted(previous_producer.epoch))
     }
 
-    /// Applies InitProducerId while no transaction is in progress.
+    /// Applies InitProducerId while no transaction is in progress. With `may_have_lost_epochs`, the next epoch may have
+    /// been used already, and partitions would take its first batches for duplicates (core/docs/safety.md, rule 27).
     pub(super) fn prepare_init(
         &self,
         previous_producer: Option<ProducerIdAndEpoch>,
         unused_producer_id: Option<i64>,
+        may_have_lost_epochs: bool,
         timeout_ms: i32,
         wall_ms: i64,
     ) -> InitOutcome {
@@ -178,7 +180,7 @@ impl TransactionValue {
             _ => {}
         }
         let last_epoch = if previous_producer.is_some() { self.epoch } else { NO_EPOCH };
-        if !self.is_epoch_exhausted() {
+        if !self.is_epoch_exhausted() && !may_have_lost_epochs {
             return InitOutcome::Next(Self { epoch: self.epoch + 1, last_epoch, ..next });
         }
         match unused_producer_id {

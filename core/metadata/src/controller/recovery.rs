@@ -22,13 +22,12 @@ use super::{Controller, Plan};
 use crate::balancer::PartitionKey;
 use crate::command::{Command, Replica, RequestId};
 use crate::membership::selection::{Evidence, Selection, select, survivors};
-use crate::membership::{BLIND_TERM_INCREASE, Recovery, ReplicaReports, ReplicaStatus, is_replaced};
+use crate::membership::{
+    BLIND_TERM_INCREASE, Recovery, ReplicaReports, ReplicaStatus, TERM_INCREASE, is_replaced,
+};
 use crate::snapshot::{Snapshot, TopicView};
 use crate::state::{MetadataState, Partition, Topic};
 use crate::store::StoreChange;
-
-/// Distance from the highest known term. The lost replicas may have held elections that no survivor has seen.
-const TERM_INCREASE: u64 = 1_000;
 
 /// A partition that a request selects.
 struct Selected<'a> {
@@ -104,11 +103,14 @@ impl Controller {
                 reports,
                 awaited: earlier.as_ref().filter(|recovery| !recovery.is_refilling),
             };
+            let keeps_objects = !request.discards_objects
+                && snapshot.topic_by_id(&one.key.0).is_some_and(|view| has_objects(snapshot, view));
             let wanted = match earlier.as_ref().filter(|recovery| !recovery.is_at_last_step()) {
                 Some(recovery) => recovery.nodes.clone(),
                 None => one.partition.target().iter().map(|replica| replica.node).collect(),
             };
-            let Some((mut result, source)) = decide(&one, &evidence, &wanted, snapshot, &mut substitutes)
+            let Some((mut result, source)) =
+                decide(&one, &evidence, &wanted, keeps_objects, &mut substitutes)
             else {
                 continue;
             };
@@ -225,7 +227,7 @@ fn decide(
     one: &Selected<'_>,
     evidence: &Evidence<'_>,
     wanted: &[NodeId],
-    snapshot: &Snapshot,
+    keeps_objects: bool,
     substitutes: &mut Substitutes<'_>,
 ) -> Option<(PartitionRecovery, Option<PeerId>)> {
     let has_earlier_files = |node: &&NodeId| {
@@ -246,7 +248,6 @@ fn decide(
         may_lack_oldest: false,
         reason: None,
     };
-    let is_in_store = snapshot.topic_by_id(&one.key.0).is_some_and(|view| has_objects(snapshot, view));
     let (action, source) = match select(evidence) {
         Selection::NotNeeded => return None,
         Selection::Blocked(reason) => {
@@ -260,9 +261,10 @@ fn decide(
             return Some((result, None));
         }
         // An empty log would reuse the offsets of the objects, and its retention would delete them (rule 37).
-        Selection::NoCopy(_) if is_in_store => {
-            let reason = "only the object store has its records: copy them into a new cluster with `cluster restore`, \
-                          and delete the topic here";
+        Selection::NoCopy(_) if keeps_objects => {
+            let reason = "only the object store may have its records. To keep them, run `cluster restore` in another \
+                          cluster, without --take-over, and read them from there, because that copies no objects. Then \
+                          run `cluster recover-partitions` with --discard-objects";
             return Some((PartitionRecovery { reason: Some(reason.to_owned()), ..result }, None));
         }
         Selection::NoCopy(empty) => {
@@ -319,7 +321,8 @@ fn abandon_replica(
 
 /// Returns whether the object store may have records of a topic.
 fn has_objects(snapshot: &Snapshot, topic: &TopicView) -> bool {
-    let is_backed_up = snapshot.tiering_level > 0 && topic.config.cleanup_compact && !topic.is_internal();
+    let is_copied = topic.config.cleanup_compact && !topic.config.tiering.is_copy_disabled;
+    let is_backed_up = snapshot.tiering_level > 0 && is_copied && !topic.is_internal();
     topic.config.tiering.is_enabled || is_backed_up || snapshot.store.restored.contains_key(&topic.id)
 }
 

@@ -6,6 +6,7 @@
 //! directory.NODE.DIRECTORY_ID.FIRST_PEER                            level 1
 //! recovery.TOPIC_ID.PARTITION.SOURCE.PEER.TERM.NODE,…[.NODE:PEER]…  level 1, then 2 while refilling
 //! recovery.share_group_state                                        level 1, once that topic has had a recovery
+//! recovery.transaction_state.PRODUCER_ID                            level 1, the next id at that topic's last recovery
 //! ```
 //! SOURCE is 0 for none, and each NODE:PEER is a survivor.
 //!
@@ -19,12 +20,14 @@ use uuid::Uuid;
 use super::is_replaced;
 use crate::balancer::PartitionKey;
 use crate::command::{Command, Replica};
-use crate::names::{SCHEMAS, SHARE_STATE};
+use crate::controller::restore::PRODUCER_IDS_SKIPPED;
+use crate::names::{SCHEMAS, SHARE_STATE, TRANSACTION_STATE};
 use crate::state::{Broker, MetadataState};
 
 const DIRECTORY: &str = "directory.";
 const RECOVERY: &str = "recovery.";
 const SHARE_STATE_RECOVERED: &str = "recovery.share_group_state";
+const TRANSACTION_STATE_RECOVERED: &str = "recovery.transaction_state.";
 
 /// Returns whether a feature is one of these marks, and so affects no config.
 #[must_use]
@@ -94,6 +97,7 @@ pub(super) struct Marks {
     pub(super) directories: BTreeMap<NodeId, DirectoryMark>,
     pub(super) recoveries: BTreeMap<PartitionKey, Recovery>,
     pub(super) may_lack_share_state: bool,
+    pub(super) first_trusted_producer_id: i64,
 }
 
 impl Marks {
@@ -105,6 +109,9 @@ impl Marks {
 
     /// Records the new level of a feature. A mark is cleared before its successor is set.
     pub(super) fn update(&mut self, feature: &str, level: i16) {
+        if let Some(Ok(id)) = feature.strip_prefix(TRANSACTION_STATE_RECOVERED).map(str::parse) {
+            self.first_trusted_producer_id = self.first_trusted_producer_id.max(id);
+        }
         match (parse_directory(feature), parse_recovery(feature, level), level) {
             (Some((node, _)), _, 0) => _ = self.directories.remove(&node),
             (Some((node, mark)), ..) => _ = self.directories.insert(node, mark),
@@ -194,14 +201,29 @@ impl MetadataState {
         self.recovery(key).map(|recovery| recovery.command(key, false))
     }
 
-    /// Returns the command that tells the users of an internal topic that it may have lost records. Internal.
+    /// Returns the command that skips the producer ids which a lost metadata quorum may have allocated. Internal.
     #[doc(hidden)]
     #[must_use]
-    pub fn announce_loss(&self, topic: &str) -> Option<Command> {
+    pub fn skip_producer_ids(&self) -> Command {
+        let first = self.next_producer_id().saturating_add(PRODUCER_IDS_SKIPPED).min(i64::MAX - 1);
+        Command::AllocateProducerIds { node: NodeId(-1), first, count: 1 }
+    }
+
+    /// Returns the commands that tell the users of an internal topic that it may have lost records. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn announce_loss(&self, topic: &str) -> Vec<Command> {
         match topic {
-            SCHEMAS => Some(crate::registry::recovery_command(self)),
-            SHARE_STATE => Some(Command::SetFeature { name: SHARE_STATE_RECOVERED.to_owned(), level: 1 }),
-            _ => None,
+            SCHEMAS => vec![crate::registry::recovery_command(self)],
+            SHARE_STATE => vec![Command::SetFeature { name: SHARE_STATE_RECOVERED.to_owned(), level: 1 }],
+            TRANSACTION_STATE => {
+                let earlier = self.features_with_prefix(TRANSACTION_STATE_RECOVERED.to_owned());
+                let cleared =
+                    earlier.map(|(name, _)| Command::SetFeature { name: name.to_owned(), level: 0 });
+                let name = format!("{TRANSACTION_STATE_RECOVERED}{}", self.next_producer_id());
+                cleared.chain([Command::SetFeature { name, level: 1 }]).collect()
+            }
+            _ => Vec::new(),
         }
     }
 

@@ -23,7 +23,11 @@ use crate::command::Replica;
 use crate::snapshot::{PartitionView, Snapshot};
 use crate::state::MetadataState;
 
-/// Distance between a recovery's term and the last one that is known, if no surviving replica has reported a term.
+/// Distance between a recovery's term and the highest known one. The lost replicas may have held elections that no
+/// survivor has seen.
+pub const TERM_INCREASE: u64 = 1_000;
+
+/// That distance if no surviving replica has reported a term.
 pub const BLIND_TERM_INCREASE: u64 = 100_000;
 
 /// What a metadata snapshot has about lost replicas and recoveries.
@@ -84,6 +88,11 @@ impl Snapshot {
     #[must_use]
     pub fn may_lack_share_state(&self) -> bool {
         self.membership_marks().may_lack_share_state
+    }
+
+    /// Returns the first producer id that is newer than every recovery of the transaction coordinators' state.
+    pub(crate) fn first_id_after_recoveries(&self) -> i64 {
+        self.membership_marks().first_trusted_producer_id
     }
 
     /// Returns the recoveries in progress.

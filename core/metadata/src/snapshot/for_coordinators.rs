@@ -17,6 +17,10 @@ impl Topics for Snapshot {
         self.groups.settings(group).clone()
     }
 
+    fn may_have_lost_epochs(&self, producer_id: i64) -> bool {
+        producer_id < self.first_id_after_recoveries()
+    }
+
     fn topic(&self, name: &str) -> Option<KnownTopic> {
         self.topics.get(name).map(|view| known_topic(view))
     }

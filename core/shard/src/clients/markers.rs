@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::driver::Proposal;
 use chronik_wal::batch;
@@ -104,6 +105,27 @@ impl ClientRequests {
             }
             Err(error) => self.respond_to_marker(context, requester, error),
         }
+    }
+
+    /// Aborts a producer's earlier transaction if a recovery has lost its marker (core/docs/safety.md, rule 27). Called when
+    /// its next transaction has been verified.
+    pub(super) fn abort_unended_transaction(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        id: i64,
+    ) -> Result<(), ErrorCode> {
+        let (partition, _) = context.leader_partition(group)?;
+        let Some((epoch, marker)) = partition.producers.missing_marker(id) else { return Ok(()) };
+        tracing::warn!(
+            topic = &*partition.name.topic,
+            partition = partition.name.index,
+            producer_id = id,
+            "aborting a transaction whose marker was lost, because its producer has begun the next one"
+        );
+        // With version 2, the verification of that epoch stays valid.
+        let item = MarkerItem { group, producer: ProducerIdAndEpoch { id, epoch }, marker, version: 2 };
+        self.propose_marker(context, item).map(drop)
     }
 
     fn propose_marker(&mut self, context: &mut ShardContext, item: MarkerItem) -> Result<u64, ErrorCode> {

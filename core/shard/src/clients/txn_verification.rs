@@ -181,8 +181,16 @@ impl ClientRequests {
             // The transaction ended while it was being verified.
             error = ErrorCode::InvalidTxnState;
         }
+        if error == ErrorCode::None
+            && partition.producers.missing_marker(producer_id).is_some()
+            && self.abort_unended_transaction(context, group, producer_id).is_err()
+        {
+            error = ErrorCode::CoordinatorNotAvailable;
+        }
         if error != ErrorCode::None {
-            partition.producers.cancel_verification(producer_id, number);
+            if let Some(partition) = context.partitions.get_mut(&group) {
+                partition.producers.cancel_verification(producer_id, number);
+            }
             self.reject_waiting(context, pending, error);
             return Vec::new();
         }

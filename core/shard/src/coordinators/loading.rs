@@ -28,9 +28,13 @@ impl<C: Coordinator> Coordinators<C> {
         context: &mut ShardContext,
         group: RaftGroupId,
     ) -> Option<MetadataWait> {
-        let partition = context.partitions.get_mut(&group)?;
         let host = self.hosts.get_mut(&group)?;
         let Phase::Loading { next, reading: false } = host.phase else { return None };
+        // A part of the state may be in records that only another replica has.
+        if context.is_log_start_uncertain(group) {
+            return None;
+        }
+        let partition = context.partitions.get_mut(&group)?;
         let end = partition.high_watermark;
         if next >= end {
             return self.on_log_loaded(context, group);
@@ -85,13 +89,11 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    /// Repeats the reads that have failed.
+    /// Continues the loads whose read has failed, or whose log start was uncertain.
     pub(super) fn retry_loading(&mut self) {
-        let failed = self
-            .hosts
-            .iter()
-            .filter(|(_, host)| host.has_read_failed && matches!(host.phase, Phase::Loading { .. }));
-        self.runnable.extend(failed.map(|(group, _)| *group));
+        let waiting =
+            self.hosts.iter().filter(|(_, host)| matches!(host.phase, Phase::Loading { reading: false, .. }));
+        self.runnable.extend(waiting.map(|(group, _)| *group));
     }
 
     /// Returns the partitions whose coordinator has been loading for unusually long, or cannot read its log.

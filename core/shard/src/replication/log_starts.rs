@@ -18,6 +18,7 @@ use chronik_core_metadata::snapshot::PartitionView;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_wal::entry::{EntryKind, LogEntry};
 use chronik_wal::planted::InternalBug;
+use chronik_wal::tiered::TieredChange;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId};
 
 use super::Replication;
@@ -61,19 +62,40 @@ impl ShardContext {
     fn suspect(&self, group: RaftGroupId) -> Option<&Partition> {
         let partition = self.log_starts.suspects.get(&group).and_then(|_| self.partitions.get(&group))?;
         let start = partition.log_start;
-        // Segments that tiered storage replaces take their entries with them.
-        let explains = |entry: &LogEntry| match entry.kind {
-            EntryKind::LogStart => entry.payload_offset() >= Some(start),
-            EntryKind::Tiered => partition.objects().is_some_and(|list| list.end() >= start),
-            _ => false,
-        };
         let restored = self.snapshot.store.restored.get(&partition.name.topic_id).and_then(|topic| {
             restored_state(topic.partitions.get(usize::try_from(partition.name.index).ok()?)?)
         });
-        let is_explained = partition.objects().is_some_and(|list| !list.rows().is_empty())
-            || restored.is_some_and(|(restored, _)| start <= restored.offset)
-            || self.applied_entries(partition).any(explains);
-        (!is_explained).then_some(partition)
+        let is_restored = restored.is_some_and(|(restored, _)| start <= restored.offset);
+        (!is_restored && !self.is_log_start_explained(partition)).then_some(partition)
+    }
+
+    fn is_log_start_explained(&self, partition: &Partition) -> bool {
+        let start = partition.log_start;
+        let explains = |entry: &LogEntry| match entry.tiered().map(|entry| entry.change) {
+            // A leader uploads nothing while its own start is uncertain.
+            Some(TieredChange::Object { log_start, .. }) => log_start >= start,
+            Some(TieredChange::Clear(_)) => !partition.is_compacted(),
+            Some(TieredChange::LocalStart(_)) => false,
+            None => entry.kind == EntryKind::LogStart && entry.payload_offset() >= Some(start),
+        };
+        // Segments that tiered storage replaces take their entries with them. A replica whose start is uncertain keeps them.
+        partition.local_start() > start || self.applied_entries(partition).any(explains)
+    }
+
+    /// Called when a replica's segments have been deleted. If the entry that explains the log start was at the end of the
+    /// last one, the leader repeats it. Otherwise every replica would be a suspect after its next restart.
+    pub(crate) fn keep_log_start_explained(&mut self, group: RaftGroupId) {
+        let Ok((partition, _)) = self.leader_partition(group) else { return };
+        let start = partition.log_start;
+        if group != RaftGroupId::METADATA
+            && start > KafkaOffset(0)
+            && start <= partition.files.start().base_offset
+            && !self.log_starts.suspects.contains_key(&group)
+            && !partition.trimming
+            && !self.is_log_start_explained(partition)
+        {
+            self.propose_log_start_without_waiter(group, start);
+        }
     }
 
     /// Returns the other replicas that still exist, each with the offsets that it has reported.

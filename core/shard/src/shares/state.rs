@@ -209,6 +209,14 @@ impl SharePartition {
                 return Ok(());
             }
         }
+        // The window would skip the records that only another replica has.
+        let log_start = context.partitions.get(&self.partition).map_or(0, |partition| partition.log_start.0);
+        if response.operation == Operation::Read
+            && response.state.start_offset < log_start
+            && context.is_log_start_uncertain(self.partition)
+        {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
         (self.durable_version, self.pending, self.stored_state) =
             (pending.version, None, Some(response.state.summary()));
         if response.operation == Operation::Read && response.state.start_offset >= 0 {

@@ -177,6 +177,7 @@ impl Storage {
             self.direct_writes.forget(group);
             self.resume_after_reset(context, group);
         }
+        context.keep_log_start_explained(group);
     }
 
     // --- all files of a replica

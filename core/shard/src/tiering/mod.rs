@@ -8,7 +8,7 @@
 //! deletes objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
 //!
 //! `ownership_check` checks that the store is the right one, and `deleted_topics` empties the directories of deleted topics.
-//! `marker` records the log start, and `scrub` replaces lost objects.
+//! `marker` records the log start, `recovered` reads it after a recovery, and `scrub` replaces lost objects.
 //! `backups` copies the metadata and the committed offsets for a restore. Compacted partitions are uploaded
 //! for that purpose too, but never leave the disks; `replay` fills them after a restore.
 //!
@@ -22,6 +22,7 @@ mod backups;
 mod deleted;
 mod identity;
 mod marker;
+mod recovered;
 mod replay;
 mod retention;
 mod scrub;
@@ -72,6 +73,8 @@ pub(crate) enum Task {
     TopicSweep(TopicSweep),
     /// The upload of a marker with this generation and log start.
     Marker(Term, (u64, KafkaOffset)),
+    /// The request for the log start in the newest markers.
+    History(Term),
     /// The check that the newest marker still exists.
     HeadMarker,
     /// A request of the running pass in `scrub`.
@@ -88,6 +91,7 @@ struct LeaderState {
     retention: Retention,
     sweeper: Sweeper,
     marker: marker::Marker,
+    stored_log_start: recovered::StoredLogStart,
     /// The time of the next search for lost objects; `u64::MAX` while the partition is queued for it.
     scrub_at_ms: u64,
 }
@@ -161,7 +165,7 @@ impl Tiering {
         self.ownership_check.drive(context);
         for group in std::mem::take(&mut self.changed) {
             // Another owner may delete the objects, so they do not replace this cluster's segments.
-            if self.ownership_check.may_write() {
+            if self.ownership_check.may_write() && !context.is_log_start_uncertain(group) {
                 self.verify(context, group);
             }
             self.run_leader_tasks(context, group);
@@ -214,7 +218,9 @@ impl Tiering {
         let generation = context.generation_of(group);
         // ORDER: a generation's marker must cover all objects of earlier generations, or a restore skips them.
         let may_store_marker = self.ownership_check.may_write()
-            && !leader_state.uploads.has_upload_before_generation(generation);
+            && !context.is_log_start_uncertain(group)
+            && !leader_state.uploads.has_upload_before_generation(generation)
+            && leader_state.stored_log_start.catch_up(context, group, term);
         if may_store_marker && leader_state.marker.store_if_due(context, group, term, generation) {
             if leader_state.scrub_at_ms <= context.now.mono_ms {
                 leader_state.scrub_at_ms = u64::MAX;
@@ -268,6 +274,11 @@ impl Tiering {
             Task::Marker(term, generation_and_start) => {
                 if let Some(leader_state) = leader_state.filter(|leader_state| leader_state.term == term) {
                     leader_state.marker.on_put_done(context, group, generation_and_start, result.map(drop));
+                }
+            }
+            Task::History(term) => {
+                if let Some(leader_state) = leader_state.filter(|leader_state| leader_state.term == term) {
+                    leader_state.stored_log_start.on_response(context, group, result);
                 }
             }
             Task::HeadMarker => {

@@ -60,7 +60,7 @@ fn warning(summary: &RecoverySummary) -> String {
     if !summary.elsewhere.is_empty() {
         let named = summary.elsewhere[..summary.elsewhere.len().min(PARTITIONS_LISTED_MAX)].join(", ");
         text.push_str(&format!(
-            "- {} partition(s) have NO replica on this node: {named}. Those of internal topics start empty, so \
+            "- {} partition(s) have NO replica on this node: {named}. Those of coordinators start empty, so \
              groups may lose their offsets. The others stay offline until they are deleted, or until `cluster \
              recover-partitions` starts them empty.\n",
             summary.elsewhere.len()

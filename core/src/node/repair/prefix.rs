@@ -14,7 +14,7 @@ use super::{Repair, RepairError};
 
 /// Amount by which the term is raised when WAL writes are lost. The lost writes may have recorded higher
 /// terms, because each start of the node causes one election.
-pub(super) const TERM_INCREASE: u64 = 1_000;
+pub(super) const TERM_INCREASE: u64 = chronik_core_metadata::membership::TERM_INCREASE;
 
 /// The valid prefix of one Raft group's log.
 pub(super) struct ValidPrefix {

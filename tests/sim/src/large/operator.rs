@@ -153,7 +153,7 @@ impl World {
     }
 
     fn request_recovery(&mut self, dead_nodes: Vec<i32>) {
-        let request = RecoveryRequest { partitions: Vec::new(), dead_nodes, accepts_loss: true };
+        let request = RecoveryRequest { dead_nodes, accepts_loss: true, ..RecoveryRequest::default() };
         let json = serde_json::to_vec(&request).expect("plain data");
         let request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::RECOVERY, json.into());
         self.send_to_controller(ControllerRequest::UpdateFeatures(request, 1));

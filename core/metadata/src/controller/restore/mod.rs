@@ -33,7 +33,7 @@ use crate::store::{RestoredTopic, StoreChange};
 
 /// Number of producer ids that are skipped, because the lost cluster may have allocated more after its last
 /// backup. Its producers may still be running.
-const PRODUCER_IDS_SKIPPED: i64 = 1 << 32;
+pub(crate) const PRODUCER_IDS_SKIPPED: i64 = 1 << 32;
 
 /// The highest term at which a topic may be restored. Terms are Kafka's leader epochs, which have 31 bits.
 const TERM_MAX: u64 = 1 << 30;

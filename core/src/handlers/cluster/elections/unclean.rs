@@ -28,7 +28,7 @@ pub(super) async fn elect(context: &Rc<HandlerContext>, rows: &mut [Row], is_for
         return;
     }
     let mut run =
-        RecoveryRun::new(RecoveryRequest { partitions, dead_nodes: Vec::new(), accepts_loss: true });
+        RecoveryRun::new(RecoveryRequest { partitions, accepts_loss: true, ..RecoveryRequest::default() });
     let mut failure = None;
     while let Some(request) = run.next_request().filter(|_| failure.is_none()) {
         match send(context, &request, timeout_ms).await {

@@ -132,6 +132,8 @@ impl Recovery<'_> {
     fn plan_partitions(&mut self, mut state: MetadataState) -> Result<MetadataState, RepairError> {
         let node = self.identity.node;
         let snapshot = self.repair.checked_snapshot(&self.identity, &state)?;
+        let skip = state.skip_producer_ids();
+        apply(&mut state, &skip);
         let set_aside = ReplacedReplicaDir::list(self.repair.disk, &self.repair.store);
         for topic in snapshot.topics.values() {
             state.announce_loss(&topic.name).iter().for_each(|command| apply(&mut state, command));

@@ -1,0 +1,72 @@
+//! Brings a recovered partition's log start up to the one in the store (core/docs/safety.md, rule 27). Runs on the leader's
+//! shard.
+//!
+//! The surviving copy may have missed a deletion, and then lists objects that the lost leader has deleted.
+//!
+//! ORDER: the leader stores no marker and no object before this is done, so a later leader still finds it undone.
+
+use chronik_core_metadata::membership::TERM_INCREASE;
+use chronik_wal::tiered::{History, StoreError, StoreResponse};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
+
+use super::{RETRY_MS, Task};
+use crate::context::ShardContext;
+use crate::remote::StoreRequester;
+
+/// The progress in one term.
+#[derive(Debug, Default)]
+pub(super) struct StoredLogStart {
+    offset: Option<KafkaOffset>,
+    /// The time of the next request; `u64::MAX` during one.
+    next_request_at_ms: u64,
+}
+
+impl StoredLogStart {
+    /// Takes the next step. Returns whether the partition lists no object that an earlier leader may have deleted.
+    pub(super) fn catch_up(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) -> bool {
+        let Some(partition) = context.partitions.get_mut(&group) else { return false };
+        let restored = context.snapshot.store.restored.get(&partition.name.topic_id);
+        let restored_term = restored.and_then(|topic| topic.origins.last()).map(|origin| origin.below_term);
+        let list = partition.objects().filter(|list| {
+            let is_recovered =
+                term.0 >= list.last().term.max(restored_term.unwrap_or_default()).0 + TERM_INCREASE;
+            is_recovered && !list.rows().is_empty() && partition.is_retained_in_store()
+        });
+        let Some(list) = list else { return true };
+        let Some(start) = self.offset.map(|stored| stored.min(list.end())) else {
+            if self.next_request_at_ms <= context.now.mono_ms {
+                self.next_request_at_ms = u64::MAX;
+                let directory = partition.directory();
+                let request = History::request(&context.cluster_path(directory));
+                context.send_to_store(StoreRequester::Task(group, Task::History(term)), request);
+            }
+            return false;
+        };
+        if start <= partition.log_start {
+            return true;
+        }
+        if !std::mem::replace(&mut partition.trimming, true) {
+            tracing::info!(
+                topic = &*partition.name.topic,
+                partition = partition.name.index,
+                log_start = start.0,
+                "repeating a deletion that the recovered replica had missed"
+            );
+            context.propose_log_start_without_waiter(group, start);
+        }
+        false
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        result: Result<StoreResponse, StoreError>,
+    ) {
+        self.next_request_at_ms = context.now.mono_ms + RETRY_MS;
+        match result {
+            Ok(response) => self.offset = History::log_start_of(&response),
+            Err(error) => context.record_store_failure(group, "read the log start offset", &error),
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! `cluster recover-partitions` meets corrupt copies, paused nodes, a second loss, transactions and tiered storage.
+
+use super::*;
+
+#[test]
+fn a_recovered_copy_is_repaired_from_the_other_survivors() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("corrupt-survivor");
+    cluster.allow_in_log("reading a segment failed");
+    fill_segments(&mut cluster, &[1, 2, 4, 5]);
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.stop(1);
+    corrupt_oldest_segment(&cluster, 1);
+    cluster.restart(1);
+    cluster.wait("the partition continues on the corrupt copy", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    [4, 5].into_iter().for_each(|node| cluster.spawn(node));
+    cluster.wait("it has its replicas again", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
+    });
+    assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn a_corrupt_sole_survivor_continues_after_log_repair() {
+    let _machine = lock::machine_shared();
+    for is_found_at_startup in [true, false] {
+        let mut cluster = start("corrupt-sole-survivor");
+        ["reading a segment failed", "is corrupt"].into_iter().for_each(|error| cluster.allow_in_log(error));
+        fill_segments(&mut cluster, &[3, 4, 5]);
+        cluster.stop(3);
+        [4, 5].into_iter().for_each(|node| cluster.kill(node));
+        let second = cluster.data_dir(3).join(format!("data/t-0/{:020}.log", 1));
+        match is_found_at_startup {
+            true => fs::remove_file(second).unwrap(),
+            false => {
+                fs::File::options().write(true).open(second).unwrap().write_all_at(b"y", 300_000).unwrap()
+            }
+        }
+        cluster.restart(3);
+        let expected = if is_found_at_startup { "log repair" } else { "recovered 1" };
+        cluster.wait("the copy is chosen", FORMATION_TIMEOUT, |cluster| {
+            cluster
+                .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+                .1
+                .contains(expected)
+        });
+        cluster.wait("its node knows that", FORMATION_TIMEOUT, |cluster| {
+            cluster.view(3).is_some_and(|view| view.topics["t"][&0].epoch > 1_000)
+        });
+        cluster.stop(3);
+        repair_log(&cluster, 3);
+        cluster.restart(3);
+        cluster.wait("it has three replicas again", FORMATION_TIMEOUT, |cluster| {
+            cluster.replicas("t", 0) == [1, 2, 3]
+        });
+        cluster.fill("t", 0, 2, 10);
+        assert_eq!(cluster.readable("t"), 3, "{is_found_at_startup}");
+    }
+}
+
+#[test]
+fn a_partial_copy_that_ends_before_its_log_start_is_not_continued() {
+    let _machine = lock::machine_shared();
+    let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "10000");
+    let mut cluster = Cluster::start_with("partial-copy", options);
+    let configs = [("segment.bytes", "3000000"), ("follower.replication.throttled.replicas", "*")];
+    cluster.create_on_nodes("t", &[&[4]], &configs);
+    let value = "x".repeat(600_000);
+    (0..10).for_each(|_| drop(cluster.produce("t", 0, &[&value])));
+    // The log start is at the end of the second segment, which the new replica must copy from its beginning.
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
+        cluster.data_dir(4).join(format!("data/t-0/{:020}.log", 8)).exists()
+    });
+    delete_records(&mut cluster.connect(4), "t", 7);
+    cluster
+        .wait("the first segment is gone", FORMATION_TIMEOUT, |cluster| !oldest_segment(cluster, 4).exists());
+    cluster.reassign("t", &[1]);
+    cluster.wait("the copy has begun", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(1).contains("topic=\"t\" partition=0 start=7")
+    });
+    cluster.kill(4);
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4 --accept-loss")
+            .1
+            .contains("ALL RECORDS")
+    });
+    cluster.fill("t", 0, 2, 10);
+    assert_eq!(cluster.readable("t"), 2);
+}
+
+#[test]
+fn nodes_that_were_given_up_while_paused_acknowledge_nothing() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("thawed");
+    cluster.create_on_nodes("one", &[&[4]], &[]);
+    cluster.create_on_nodes("three", &[&[4, 5, 3]], &[]);
+    let mut connections =
+        [(4, "one"), (4, "three"), (5, "three")].map(|(node, topic)| (cluster.connect(node), topic));
+    [4, 5].into_iter().for_each(|node| cluster.pause(node));
+    cluster.wait("both partitions are recovered", FORMATION_TIMEOUT, |cluster| {
+        let arguments = ["cluster", "recover-partitions", "--dead-nodes", "4,5", "--accept-loss", "-b"];
+        let output = Command::new(server_binary()).args(arguments).arg(cluster.address(1)).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("recovered 2")
+    });
+    // The nodes hear nothing of the recovery until the others resume.
+    (1..=3).for_each(|node| cluster.pause(node));
+    [4, 5].into_iter().for_each(|node| cluster.resume(node));
+    for _ in 0..30 {
+        for (connection, topic) in &mut connections {
+            let response = connection.produce(topic, 0, batch(&["late"]));
+            assert!(!response.is_ok_and(|response| response.error == ErrorCode::None), "{topic}");
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    (1..=3).for_each(|node| cluster.resume(node));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+}
+
+#[test]
+fn a_second_recovery_continues_from_the_copy_that_the_first_has_not_chosen() {
+    let _machine = lock::machine_shared();
+    let options = Options::five_nodes().shards(&[5; 7]).kafka("follower.replication.throttled.rate", "10000");
+    let mut cluster = Cluster::start_with("second-recovery", options);
+    fill_segments(&mut cluster, &[1, 2, 4, 5]);
+    cluster.run_command("topic alter t --config follower.replication.throttled.replicas=*");
+    let recover = |cluster: &mut Cluster, dead_nodes: &str| {
+        cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+            let command = format!("cluster recover-partitions --dead-nodes {dead_nodes} --accept-loss");
+            cluster.try_command(&command).1.contains("recovered 1")
+        });
+    };
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    recover(&mut cluster, "4,5");
+    cluster.wait("it is copied from node 1 to other nodes", FORMATION_TIMEOUT, |cluster| {
+        matches!(cluster.replicas("t", 0)[..], [1, 3 | 6, _])
+    });
+    cluster.stop(2);
+    cluster.restart(2);
+    cluster.kill(1);
+    recover(&mut cluster, "1,4,5");
+    assert_eq!(cluster.readable("t"), 5);
+    cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
+    cluster.wait("it has four replicas again", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
+            && cluster.replicas("t", 0) == [2, 3, 6, 7]
+    });
+}
+
+/// Starts a cluster whose only transaction coordinator is on these nodes.
+fn start_with_coordinator(name: &str, nodes: &[i32]) -> Cluster {
+    let mut cluster =
+        Cluster::start_with(name, Options::five_nodes().kafka("transaction.state.log.num.partitions", "1"));
+    find_coordinator(&mut cluster.connect(1), 1, "mover");
+    cluster.reassign("__transaction_state", nodes);
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
+            && cluster.replicas("__transaction_state", 0) == nodes
+    });
+    cluster
+}
+
+/// Starts a transactional producer, and returns its id and epoch.
+fn start_producer(cluster: &mut Cluster) -> (i64, i16) {
+    let request = InitProducerIdRequest::default()
+        .with_transactional_id(Some(str_bytes("mover").into()))
+        .with_transaction_timeout_ms(60_000);
+    let mut producer = None;
+    cluster.wait("a coordinator responds", FORMATION_TIMEOUT, |cluster| {
+        producer = cluster.running_ids().into_iter().find_map(|node| {
+            let response: InitProducerIdResponse =
+                cluster.connect(node).request(ApiKey::InitProducerId, 4, &request).ok()?;
+            (response.error_code == 0).then_some((response.producer_id.0, response.producer_epoch))
+        });
+        producer.is_some()
+    });
+    producer.unwrap()
+}
+
+#[test]
+fn a_recovered_transaction_coordinator_gives_out_no_epoch_again() {
+    let _machine = lock::machine_shared();
+    for is_offline in [false, true] {
+        let mut cluster = start_with_coordinator("recovered-epochs", &[3, 4, 5]);
+        let mut producers = vec![start_producer(&mut cluster)];
+        cluster.run_command("cluster move-leader __transaction_state 0 3");
+        cluster.stop(3);
+        producers.push(start_producer(&mut cluster));
+        if is_offline {
+            [1, 2, 4, 5].into_iter().for_each(|node| cluster.kill(node));
+            let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
+            program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(3)));
+            cluster.restart(3);
+        } else {
+            recover_on_node_3(&mut cluster, "__transaction_state");
+        }
+        let next = start_producer(&mut cluster);
+        assert!(producers.iter().all(|earlier| earlier.0 != next.0), "{next:?} follows {producers:?}");
+    }
+}
+
+/// Loses nodes 4 and 5, and recovers one partition from node 3, which has been stopped for a while.
+fn recover_on_node_3(cluster: &mut Cluster, topic: &str) {
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.restart(3);
+    let command = format!("cluster recover-partitions --topic {topic} --dead-nodes 4,5 --accept-loss");
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command(&command).1.contains("recovered 1")
+    });
+}
+
+#[test]
+fn the_next_transaction_does_not_commit_records_whose_abort_marker_was_lost() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_with_coordinator("lost-marker", &[1, 2, 3]);
+    cluster.run_command("cluster move-leader __transaction_state 0 1");
+    cluster.create_on_nodes("t", &[&[3, 4, 5]], &[]);
+    let (producer_id, epoch) = start_producer(&mut cluster);
+    let mut producer = TransactionalProducer {
+        connection: cluster.connect(1),
+        transactional_id: "mover".to_owned(),
+        producer_id,
+        epoch,
+        transaction_version: 2,
+        sequences: HashMap::new(),
+    };
+    let produce = |cluster: &mut Cluster, producer: &mut TransactionalProducer, value| {
+        cluster.wait("the record is accepted", FORMATION_TIMEOUT, |cluster| {
+            cluster.running_ids().into_iter().any(|node| {
+                producer.connection = cluster.connect(node);
+                producer.produce("t", value) == 0
+            })
+        });
+        producer.connection = cluster.connect(1);
+    };
+    produce(&mut cluster, &mut producer, "aborted");
+    cluster.run_command("cluster move-leader t 0 3");
+    cluster.stop(3);
+    assert_eq!(producer.end_transaction(false), 0);
+    // A new producer starts only once the marker is written.
+    (producer.producer_id, producer.epoch) = start_producer(&mut cluster);
+    recover_on_node_3(&mut cluster, "t");
+    produce(&mut cluster, &mut producer, "committed");
+    assert_eq!(producer.end_transaction(true), 0);
+    start_producer(&mut cluster);
+    cluster.run_command("cluster move-leader t 0 3");
+    let (stable_offset, _, aborted) = fetch(&mut cluster.connect(3), "t", 0, 0);
+    assert_eq!((stable_offset, aborted), (4, vec![0]), "each of the two records has its own marker");
+}
+
+#[test]
+fn a_recovered_tiered_partition_starts_after_the_objects_that_its_lost_leader_has_deleted() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("recovered-bucket");
+    let mut options = Options::five_nodes().kafka("log.retention.check.interval.ms", "200");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with("recovered-tiered", options);
+    cluster.create_on_nodes("t", &[&[3, 4, 5]], &TIERED_TOPIC_CONFIGS);
+    for _ in 0..3 {
+        cluster.run_command("cluster move-leader t 0 3");
+        cluster.fill("t", 0, 2, 10);
+        wait_until_remote(&mut cluster.connect(3), "t", 0);
+    }
+    cluster.stop(3);
+    cluster.run_command("cluster move-leader t 0 4");
+    delete_records(&mut cluster.connect(4), "t", 4);
+    cluster.wait("the objects are deleted", FORMATION_TIMEOUT, |_| {
+        objects_below(bucket.path()).iter().all(|(_, key)| key.next.0 > 4)
+    });
+    recover_on_node_3(&mut cluster, "t");
+    cluster.wait("the deletion is repeated", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .running_ids()
+            .into_iter()
+            .any(|node| list_offset(&mut cluster.connect(node), "t", 0, -2) == (0, 4))
+    });
+    assert_eq!(cluster.readable("t"), 2);
+}

@@ -1,0 +1,133 @@
+//! Replicas that `log repair` has shortened are refilled, and nothing takes their missing records for deleted.
+
+use super::*;
+
+/// Starts a cluster in which `log repair` has cost nodes 1 and 2 the first record, and node 3, which has it, is down.
+fn start_repaired(name: &str) -> Cluster {
+    let mut cluster = start(name);
+    fill_segments(&mut cluster, &[1, 2, 3]);
+    repair_nodes_1_and_2(&mut cluster);
+    cluster
+}
+
+fn repair_nodes_1_and_2(cluster: &mut Cluster) {
+    (1..=3).for_each(|node| _ = cluster.stop(node));
+    for node in [1, 2] {
+        fs::remove_file(oldest_segment(cluster, node)).unwrap();
+        repair_log(cluster, node);
+        cluster.spawn(node);
+    }
+    wait_for_problem(cluster, "lack their oldest records");
+}
+
+#[test]
+fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_repaired("refill");
+    cluster.restart(3);
+    cluster.run_command("cluster drain 3 --timeout 60");
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    for node in cluster.replicas("t", 0) {
+        cluster.run_command(&format!("cluster move-leader t 0 {node}"));
+        assert_eq!(cluster.readable("t"), 5, "node {node} leads");
+    }
+}
+
+#[test]
+fn an_object_store_does_not_hide_that_replicas_were_repaired() {
+    let _machine = lock::machine_shared();
+    for config in [("cleanup.policy", "compact"), ("remote.storage.enable", "true")] {
+        let (bucket, mut options) = (paths::scratch("repaired-bucket"), Options::five_nodes());
+        options.settings.push(format!("store.url = {:?}", bucket.path()));
+        let mut cluster = Cluster::start_with("repaired-with-a-store", options);
+        cluster.create_on_nodes("t", &[&[1, 2, 3]], &[config, SMALL_SEGMENTS[0]]);
+        let path = cluster.directory().join("record.txt");
+        for key in 0..5 {
+            fs::write(&path, format!("{key}:{}\n", "x".repeat(600_000))).unwrap();
+            cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
+        }
+        repair_nodes_1_and_2(&mut cluster);
+        cluster.restart(3);
+        cluster.run_command("cluster drain 3 --timeout 60");
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        assert_eq!(cluster.readable("t"), 5, "{config:?}");
+    }
+}
+
+#[test]
+fn a_share_group_waits_for_the_records_that_a_repaired_leader_lacks() {
+    let _machine = lock::machine_shared();
+    let options =
+        Options::five_nodes().with_short_group_intervals().kafka("offsets.topic.num.partitions", "1");
+    let mut cluster = Cluster::start_with(
+        "repaired-share",
+        options.kafka("share.coordinator.state.topic.num.partitions", "1"),
+    );
+    fill_segments(&mut cluster, &[1, 2, 3]);
+    alter_group(&mut cluster.connect(1), "t", &[SHARE_RESET_EARLIEST]);
+    init_share_group(&Vec::from_iter((1..=5).map(|node| cluster.address(node))), "t", "t", 1);
+    repair_nodes_1_and_2(&mut cluster);
+    let first_acquired = |cluster: &Cluster| {
+        cluster.running_ids().into_iter().find_map(|node| {
+            ShareTestMember::new(&cluster.address(node), "t", "one")
+                .fetch_once(1)
+                .first()
+                .map(|range| range.0)
+        })
+    };
+    (0..5).for_each(|_| assert_eq!(first_acquired(&cluster), None));
+    cluster.restart(3);
+    let mut offset = None;
+    cluster.wait("a record is acquired", FORMATION_TIMEOUT, |cluster| {
+        offset = first_acquired(cluster);
+        offset.is_some()
+    });
+    assert_eq!(offset, Some(0));
+}
+
+#[test]
+fn deleted_records_are_not_awaited_from_a_node_that_is_down() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("deleted-to-the-end");
+    fill_segments(&mut cluster, &[1, 2, 3]);
+    let leader = cluster.leader("t", 0);
+    delete_records(&mut cluster.connect(leader), "t", 5);
+    // The entry of that deletion is at the end of a segment, which the next record closes.
+    cluster.produce("t", 0, &[&"x".repeat(600_000)]);
+    cluster.wait("that segment is deleted", FORMATION_TIMEOUT, |cluster| {
+        (1..=3).all(|node| !cluster.data_dir(node).join(format!("data/t-0/{:020}.log", 4)).exists())
+    });
+    cluster.produce("t", 0, &["last"]);
+    [3, 2, 1].into_iter().for_each(|node| _ = cluster.stop(node));
+    [1, 2].into_iter().for_each(|node| cluster.spawn(node));
+    [1, 2].into_iter().for_each(|node| _ = cluster.wait_responding(node, FORMATION_TIMEOUT));
+    assert_eq!(cluster.readable("t"), 2);
+}
+
+#[test]
+fn repaired_replicas_stop_waiting_for_a_node_that_is_named_as_dead() {
+    let _machine = lock::machine_shared();
+    for is_replaced in [true, false] {
+        let mut cluster = start_repaired("repaired-and-dead");
+        cluster.allow_in_log("its data directory is empty");
+        if is_replaced {
+            cluster.wipe(3);
+            cluster.spawn(3);
+        } else {
+            assert_eq!(cluster.try_command("cluster drain 3 --timeout 2").0, Some(1));
+        }
+        cluster.wait("the oldest records are given up", FORMATION_TIMEOUT, |cluster| {
+            cluster
+                .try_command("cluster recover-partitions --dead-nodes 3 --accept-loss")
+                .1
+                .contains("before offset 1")
+        });
+        if !is_replaced {
+            ["drain", "remove"]
+                .iter()
+                .for_each(|action| _ = cluster.run_command(&format!("cluster {action} 3 --timeout 40")));
+        }
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        assert_eq!(cluster.readable("t"), 4);
+    }
+}
