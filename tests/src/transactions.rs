@@ -104,11 +104,16 @@ impl TransactionalProducer {
             .with_acks(-1)
             .with_timeout_ms(10_000)
             .with_topic_data(vec![topic.with_partition_data(vec![partition])]);
-        let response: ProduceResponse = self
-            .connection
-            .request(ApiKey::Produce, 10 + self.transaction_version, &request)
-            .expect("a response");
-        let error = response.responses[0].partition_responses[0].error_code;
+        let mut error = 0;
+        // Clients retry while the markers of the previous transaction are being written.
+        eventually("the previous transaction is complete", TIMEOUT, || {
+            let response: ProduceResponse = self
+                .connection
+                .request(ApiKey::Produce, 10 + self.transaction_version, &request)
+                .expect("a response");
+            error = response.responses[0].partition_responses[0].error_code;
+            error != chronik_net::codec::ErrorCode::ConcurrentTransactions.code()
+        });
         *sequence += i32::from(error == 0);
         error
     }

@@ -65,9 +65,11 @@ impl Shard {
         {
             // A recovery keeps surviving copies that no longer belong to the partition.
             let is_assigned = partition.members.iter().any(|member| member.node == context.node);
+            let is_reported_by_shard_0 =
+                || context.partition_view(group).is_some_and(|view| context.snapshot.lacks_majority(view));
             if context.lost_files.contains_key(&group) {
                 add(Kind::ReplicaCorrupt, group, "replicas on this node have lost files");
-            } else if self.is_leaderless(partition) && is_assigned {
+            } else if self.is_leaderless(partition) && is_assigned && !is_reported_by_shard_0() {
                 add(Kind::PartitionsOffline, group, "replicas on this node have no leader");
             }
             // A replica that is catching up has yet to get the entry that explains its log start.

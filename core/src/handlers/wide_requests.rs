@@ -3,11 +3,11 @@
 //!
 //! Shared by all shards. Other requests never touch it.
 //!
-//! Invariant: a wide request starts only while the budget is not exhausted, so it is exceeded by one request at most.
+//! Invariant: a wide request starts only while its budget is not exhausted, so each is exceeded by one request at most.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use chronik_net::codec::request_elements;
+use chronik_net::codec::{ApiKey, request_elements};
 
 /// Number of array elements from which a request is wide.
 const ELEMENTS_MIN: usize = 512;
@@ -15,10 +15,12 @@ const ELEMENTS_MIN: usize = 512;
 /// Memory for one element: its decoded form, its part of the messages between shards, and its response.
 const ELEMENT_BYTES: usize = 300;
 
-/// The longest that a Fetch waits for records while wide requests use more than half of the budget.
+/// The longest that a Fetch waits for records while wide fetches use more than half of their budget.
 const SCARCE_WAIT_MS_MAX: i32 = 500;
 
-static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// Fetches have a budget of their own, because idle consumers would otherwise delay producers.
+static FETCH_BYTES: AtomicUsize = AtomicUsize::new(0);
+static OTHER_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WideRequestBudget {
@@ -29,6 +31,7 @@ pub(crate) struct WideRequestBudget {
 #[derive(Debug)]
 pub(crate) struct WideRequestPermit {
     budget: WideRequestBudget,
+    used_bytes: &'static AtomicUsize,
     bytes: usize,
 }
 
@@ -43,11 +46,14 @@ impl WideRequestBudget {
         if elements < ELEMENTS_MIN {
             return Ok(None);
         }
-        let bytes = elements * ELEMENT_BYTES;
-        let charge = |used_bytes| (used_bytes < self.limit_bytes).then_some(used_bytes + bytes);
+        let is_fetch =
+            [ApiKey::Fetch, ApiKey::ShareFetch].iter().any(|api| frame.starts_with(&api.key().to_be_bytes()));
+        let (used_bytes, bytes) =
+            (if is_fetch { &FETCH_BYTES } else { &OTHER_BYTES }, elements * ELEMENT_BYTES);
+        let charge = |before| (before < self.limit_bytes).then_some(before + bytes);
         // ORDER: relaxed is sufficient, because the counter guards no data.
-        match USED_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge) {
-            Ok(_) => Ok(Some(WideRequestPermit { budget: self, bytes })),
+        match used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge) {
+            Ok(_) => Ok(Some(WideRequestPermit { budget: self, used_bytes, bytes })),
             Err(_) => Err(BudgetExhausted),
         }
     }
@@ -56,13 +62,13 @@ impl WideRequestBudget {
 impl WideRequestPermit {
     /// Shortens the wait of a Fetch that might otherwise keep other wide requests from starting.
     pub(crate) fn limit_wait_ms(&self, wait_ms: i32) -> i32 {
-        let is_scarce = USED_BYTES.load(Ordering::Relaxed) > self.budget.limit_bytes / 2;
+        let is_scarce = self.used_bytes.load(Ordering::Relaxed) > self.budget.limit_bytes / 2;
         if is_scarce { wait_ms.min(SCARCE_WAIT_MS_MAX) } else { wait_ms }
     }
 }
 
 impl Drop for WideRequestPermit {
     fn drop(&mut self) {
-        USED_BYTES.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

@@ -59,10 +59,7 @@ fn a_share_group_waits_for_the_records_that_a_repaired_leader_lacks() {
     let _machine = lock::machine_shared();
     let options =
         Options::five_nodes().with_short_group_intervals().kafka("offsets.topic.num.partitions", "1");
-    let mut cluster = Cluster::start_with(
-        "repaired-share",
-        options.kafka("share.coordinator.state.topic.num.partitions", "1"),
-    );
+    let mut cluster = Cluster::start_with("repaired-share", options);
     fill_segments(&mut cluster, &[1, 2, 3]);
     alter_group(&mut cluster.connect(1), "t", &[SHARE_RESET_EARLIEST]);
     init_share_group(&Vec::from_iter((1..=5).map(|node| cluster.address(node))), "t", "t", 1);
