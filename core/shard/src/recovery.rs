@@ -110,8 +110,6 @@ impl Shard {
                 let mut status = self.context.replica_status(group, without);
                 if let ReplicaStatus::Intact(report) = &mut status {
                     report.has_earlier_files = self.storage.has_replaced_dir(group);
-                    // That node may have the only intact copy of the segment.
-                    report.leads &= without.is_none() || !self.storage.repairs.has_corrupt_segment(group);
                 }
                 let body = ReplicaMessage::Description { inspection, group, status }.encode();
                 self.context.send_to_node(from, PeerMessage::Repair { group: RaftGroupId::METADATA, body });

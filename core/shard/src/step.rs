@@ -387,9 +387,6 @@ impl Shard {
                     RaftGroupId::METADATA => self.replace_metadata_log(offset, entry.index),
                     _ => self.storage.log_start_moved(&mut self.context, group, offset),
                 }
-                if entry.kind == EntryKind::Tiered {
-                    self.context.keep_log_start_explained(group);
-                }
             }
             if group == RaftGroupId::METADATA {
                 self.with_controller(|controller, context| controller.apply_metadata(context, entry));

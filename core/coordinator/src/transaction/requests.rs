@@ -277,12 +277,6 @@ impl TransactionCoordinator {
         match validated {
             Err(ErrorCode::ConcurrentTransactions) => self.queue_request(call, id, retry),
             Err(error) => self.reject(call, error),
-            // What looks like a retry may be the commit of a later transaction, which a recovery has lost.
-            Ok(EndTxnDecision::AlreadyEnded)
-                if is_commit && self.topics.may_have_lost_epochs(value.producer_id) =>
-            {
-                self.reject(call, ErrorCode::ProducerFenced)
-            }
             Ok(EndTxnDecision::AlreadyEnded) => {
                 let response = TransactionResponse::Producer(value.producer());
                 self.reply(call, response);

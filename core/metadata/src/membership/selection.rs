@@ -47,14 +47,6 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
             Some(ReplicaStatus::Intact(report)) if copies.iter().any(|one| one.peer == report.peer) => {
                 intact.push((node, report))
             }
-            // That node is about to start the partition empty, and to accept records.
-            Some(ReplicaStatus::Absent)
-                if awaited.is_some_and(|one| {
-                    one.source.is_none() && partition.replicas.contains(&Replica { node, peer: one.peer })
-                }) =>
-            {
-                silent = Some(node)
-            }
             Some(ReplicaStatus::Absent) => {}
             Some(ReplicaStatus::Corrupt) => corrupt.push(node),
             // The node's metadata is behind if it reports a replica that is no longer assigned.

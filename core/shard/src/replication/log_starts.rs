@@ -74,15 +74,16 @@ impl ShardContext {
         let explains = |entry: &LogEntry| match entry.tiered().map(|entry| entry.change) {
             // A leader uploads nothing while its own start is uncertain.
             Some(TieredChange::Object { log_start, .. }) => log_start >= start,
-            Some(TieredChange::LocalStart(_) | TieredChange::Clear(_)) => false,
+            Some(TieredChange::Clear(_)) => !partition.is_compacted(),
+            Some(TieredChange::LocalStart(_)) => false,
             None => entry.kind == EntryKind::LogStart && entry.payload_offset() >= Some(start),
         };
         // Segments that tiered storage replaces take their entries with them. A replica whose start is uncertain keeps them.
         partition.local_start() > start || self.applied_entries(partition).any(explains)
     }
 
-    /// Called when a replica's segments have been deleted, or its object list has been cleared. If the entry that explains the log start was at the end of the
-    /// last one, the leader repeats it. It also adds one for the log start that the end of tiered storage has set. Otherwise every replica would be a suspect after its next restart.
+    /// Called when a replica's segments have been deleted. If the entry that explains the log start was at the end of the
+    /// last one, the leader repeats it. Otherwise every replica would be a suspect after its next restart.
     pub(crate) fn keep_log_start_explained(&mut self, group: RaftGroupId) {
         let Ok((partition, _)) = self.leader_partition(group) else { return };
         let start = partition.log_start;

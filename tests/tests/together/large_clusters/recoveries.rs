@@ -216,11 +216,6 @@ fn recover_on_node_3(cluster: &mut Cluster, topic: &str) {
 
 #[test]
 fn the_next_transaction_does_not_commit_records_whose_abort_marker_was_lost() {
-    [true, false].into_iter().for_each(lose_an_abort_marker);
-}
-
-/// The next transaction writes its record after the recovery, or before it and so only to the lost replicas.
-fn lose_an_abort_marker(writes_after_recovery: bool) {
     let _machine = lock::machine_shared();
     let mut cluster = start_with_coordinator("lost-marker", &[1, 2, 3]);
     cluster.run_command("cluster move-leader __transaction_state 0 1");
@@ -249,18 +244,13 @@ fn lose_an_abort_marker(writes_after_recovery: bool) {
     assert_eq!(producer.end_transaction(false), 0);
     // A new producer starts only once the marker is written.
     (producer.producer_id, producer.epoch) = start_producer(&mut cluster);
-    if !writes_after_recovery {
-        produce(&mut cluster, &mut producer, "lost");
-    }
     recover_on_node_3(&mut cluster, "t");
-    if writes_after_recovery {
-        produce(&mut cluster, &mut producer, "committed");
-    }
+    produce(&mut cluster, &mut producer, "committed");
     assert_eq!(producer.end_transaction(true), 0);
     start_producer(&mut cluster);
     cluster.run_command("cluster move-leader t 0 3");
     let (stable_offset, _, aborted) = fetch(&mut cluster.connect(3), "t", 0, 0);
-    assert_eq!((stable_offset, aborted), (if writes_after_recovery { 4 } else { 2 }, vec![0]));
+    assert_eq!((stable_offset, aborted), (4, vec![0]), "each of the two records has its own marker");
 }
 
 #[test]

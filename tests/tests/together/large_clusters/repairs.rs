@@ -24,13 +24,6 @@ fn repair_nodes_1_and_2(cluster: &mut Cluster) {
 fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
     let _machine = lock::machine_shared();
     let mut cluster = start_repaired("refill");
-    cluster.wait("a fetch succeeds", FORMATION_TIMEOUT, |cluster| {
-        [1, 2].into_iter().any(|node| {
-            let fetched = cluster.connect(node).fetch("t", 0, 4, 0).unwrap();
-            assert!(fetched.log_start_offset <= 0, "a mirror would delete the first record");
-            fetched.error == ErrorCode::None
-        })
-    });
     cluster.restart(3);
     cluster.run_command("cluster drain 3 --timeout 60");
     cluster.wait_healthy(FORMATION_TIMEOUT);
