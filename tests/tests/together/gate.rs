@@ -1,4 +1,4 @@
-//! The selection of ignored tests in `.ci/run`: it runs what a change concerns, and in turn everything else.
+//! The selection of ignored tests in `.ci/run`: it runs what a change concerns, and a rotating share of the rest.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
