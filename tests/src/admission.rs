@@ -5,7 +5,8 @@
 //! Invariant: [`ALWAYS_ADMITTED`] tests run however busy the machine is.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use crate::host::CpuTimes;
@@ -43,5 +44,35 @@ fn has_spare_cpu() -> bool {
 impl Drop for Permit {
     fn drop(&mut self) {
         RUNNING.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Number of clusters of five or more nodes that run at once. They start by waiting for the disk, which uses no CPU time.
+const LARGE_CLUSTERS_MAX: usize = 4;
+
+/// The threads that have such a cluster, once for each.
+static LARGE_CLUSTERS: Mutex<Vec<ThreadId>> = Mutex::new(Vec::new());
+static LARGE_CLUSTER_ENDED: Condvar = Condvar::new();
+
+/// The permission to run a large cluster, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct LargeClusterPermit(ThreadId);
+
+/// Waits until another large cluster may start. A test that has one does not wait for its second.
+pub(crate) fn wait_for_large_cluster() -> LargeClusterPermit {
+    let thread = std::thread::current().id();
+    let must_wait = |all: &mut Vec<ThreadId>| all.len() >= LARGE_CLUSTERS_MAX && !all.contains(&thread);
+    let all = LARGE_CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
+    LARGE_CLUSTER_ENDED.wait_while(all, must_wait).unwrap_or_else(PoisonError::into_inner).push(thread);
+    LargeClusterPermit(thread)
+}
+
+impl Drop for LargeClusterPermit {
+    fn drop(&mut self) {
+        let mut all = LARGE_CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(index) = all.iter().position(|thread| *thread == self.0) {
+            all.swap_remove(index);
+        }
+        LARGE_CLUSTER_ENDED.notify_all();
     }
 }

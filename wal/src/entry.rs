@@ -18,6 +18,8 @@ pub enum EntryKind {
     /// One Kafka record batch, byte for byte as consumers get it.
     Batch = 1,
     /// Moves the log start (retention, DeleteRecords). Payload: the new log start offset, i64 little-endian.
+    ///
+    /// A negative offset deletes nothing. It records that all replicas begin at its absolute value.
     LogStart = 2,
     /// A Raft configuration change, protobuf `ConfChange`.
     ConfChange = 3,

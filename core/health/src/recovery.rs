@@ -19,6 +19,9 @@ pub struct RecoveryRequest {
     pub accepts_loss: bool,
     /// Whether a partition without a copy starts empty although the object store may have its records.
     pub discards_objects: bool,
+    /// The internal partitions that `log repair` has shortened on the sending node. If there are any, the request only
+    /// announces that.
+    pub repaired: Vec<(String, i32)>,
 }
 
 /// What happens to a partition that has no majority.

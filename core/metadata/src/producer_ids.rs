@@ -43,6 +43,12 @@ impl ProducerIds {
         ProducerIdAllocation::RequestBlock
     }
 
+    /// Gives up the ids below `first`. Internal.
+    #[doc(hidden)]
+    pub fn skip_to(&mut self, first: i64) {
+        self.next = self.next.max(first);
+    }
+
     /// Installs a committed block that was allocated to this incarnation of the node.
     pub fn block_granted(&mut self, first: i64, count: i64) {
         self.next = first;

@@ -85,6 +85,13 @@ impl Shard {
             if !matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
                 continue;
             }
+            if context.pause.is_metadata_stale() {
+                add(
+                    Kind::PartitionsOffline,
+                    group,
+                    "partitions led by this node reject records, because it was paused and has not reached a controller",
+                );
+            }
             if context.needs_hung_disk(group) {
                 add(
                     Kind::PartitionsOffline,

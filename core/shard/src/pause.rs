@@ -5,7 +5,7 @@
 //! voter, or to a majority that was paused together.
 //!
 //! Invariant: only a metadata request that began after the latest pause ends the doubt. As after a restart, that needs an
-//! active controller.
+//! active controller. Without one, the shard transfers its leaderships.
 
 use chronik_wal::planted::InternalBug;
 use chronik_wal::types::{RaftGroupId, ShardId};
@@ -74,8 +74,18 @@ impl Shard {
     /// Handles the end of any metadata request. A failed one is repeated by the periodic tasks.
     pub(crate) fn on_metadata_request_done(&mut self, wait: MetadataWait, is_current: bool) {
         let pause = &mut self.context.pause;
-        if pause.request.take_if(|number| *number == wait.number).is_some() {
-            pause.is_metadata_stale = !is_current;
+        if pause.request.take_if(|number| *number == wait.number).is_none() {
+            return;
+        }
+        pause.is_metadata_stale = !is_current;
+        if !is_current {
+            // A replica that was not paused can accept records without a controller.
+            let context = &mut self.context;
+            let is_led =
+                |group: &RaftGroupId| *group != RaftGroupId::METADATA && context.leader_term(*group).is_ok();
+            for group in Vec::from_iter(context.partitions.keys().copied().filter(is_led)) {
+                self.replication.transfer_from_corrupt(context, group, |_| true);
+            }
         }
     }
 }

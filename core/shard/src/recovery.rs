@@ -68,6 +68,15 @@ impl ShardContext {
                 .is_some_and(|(key, state)| self.is_earlier_member(key, state.peer))
     }
 
+    /// Returns the other nodes whose replicas are among `voters`, and have not been replaced.
+    fn other_voter_nodes(&self, group: RaftGroupId, voters: &[PeerId]) -> Vec<NodeId> {
+        let Some(partition) = self.partitions.get(&group) else { return Vec::new() };
+        let is_other_voter = |one: &&Replica| {
+            one.node != self.node && voters.contains(&one.peer) && !partition.gone.contains(&one.peer)
+        };
+        partition.members.iter().filter(is_other_voter).map(|one| one.node).collect()
+    }
+
     fn replica_status(&self, group: RaftGroupId, without: Option<NodeId>) -> ReplicaStatus {
         if self.corrupt.contains_key(&group) || self.lost_files.contains_key(&group) {
             return ReplicaStatus::Corrupt;
@@ -110,6 +119,12 @@ impl Shard {
                 let mut status = self.context.replica_status(group, without);
                 if let ReplicaStatus::Intact(report) = &mut status {
                     report.has_earlier_files = self.storage.has_replaced_dir(group);
+                    if self.storage.repairs.has_corrupt_segment(group) {
+                        // Each of these may have the only intact copy of the segment, until it is named as dead.
+                        let holders = self.context.other_voter_nodes(group, &report.voters);
+                        report.leads &= without.is_none_or(|node| !holders.contains(&node));
+                        report.awaited_nodes.extend(holders);
+                    }
                 }
                 let body = ReplicaMessage::Description { inspection, group, status }.encode();
                 self.context.send_to_node(from, PeerMessage::Repair { group: RaftGroupId::METADATA, body });

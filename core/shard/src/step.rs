@@ -50,6 +50,7 @@ impl Shard {
         self.fire_timers();
         self.context.resume_leaders();
         self.clients.retry_held(&mut self.context);
+        self.clients.start_next_validation(&mut self.context);
         self.clients.retry_stalled(&mut self.context);
         self.coordinators.retry_appends();
         let waits_for_commits = self.clients.waits_for_capacity() && !self.context.has_space_to_produce();
@@ -386,6 +387,9 @@ impl Shard {
                 match group {
                     RaftGroupId::METADATA => self.replace_metadata_log(offset, entry.index),
                     _ => self.storage.log_start_moved(&mut self.context, group, offset),
+                }
+                if entry.kind == EntryKind::Tiered {
+                    self.context.on_object_list_cleared(group);
                 }
             }
             if group == RaftGroupId::METADATA {

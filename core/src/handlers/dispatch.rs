@@ -82,6 +82,14 @@ pub fn is_pipelinable(frame: &[u8]) -> bool {
     frame.get(..2).is_some_and(|key| key == ApiKey::Produce.key().to_be_bytes())
 }
 
+/// Returns whether a request may wait for the requests of its group's other members, which must therefore be read. Its
+/// contents become the state of its group. One of unusual size does not count.
+pub(super) fn waits_for_other_members(frame: &[u8]) -> bool {
+    const BYTES_MAX: usize = 1 << 20;
+    [ApiKey::JoinGroup, ApiKey::SyncGroup].iter().any(|api| frame.starts_with(&api.key().to_be_bytes()))
+        && frame.len() <= BYTES_MAX
+}
+
 /// Callback that completes a request for which no task is waiting.
 pub type CompletionCallback = Box<dyn FnOnce(Outcome)>;
 

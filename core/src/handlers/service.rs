@@ -90,6 +90,9 @@ impl Service for BrokerService {
             let responder = slot.responder();
             Box::new(move |outcome| responder.complete(outcome.into()))
         };
+        if dispatch::waits_for_other_members(&frame) {
+            slot.release_budget();
+        }
         let started = dispatch::dispatch(&self.0, connection, frame, done);
         let mute_ms = std::mem::take(&mut connection.mute_ms);
         if mute_ms > 0 {

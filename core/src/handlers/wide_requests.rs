@@ -9,17 +9,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use chronik_net::codec::{ApiKey, request_elements};
 
-/// Number of array elements from which a request is wide.
+/// Number of array elements from which a request is wide. For DescribeConfigs, it is as many as need the same memory.
 const ELEMENTS_MIN: usize = 512;
 
 /// Memory for one element: its decoded form, its part of the messages between shards, and its response.
 const ELEMENT_BYTES: usize = 300;
 
+/// Memory for one resource of DescribeConfigs, whose response has about 50 configs for it.
+const CONFIG_RESOURCE_BYTES: usize = 20_000;
+
 /// The longest that a Fetch waits for records while wide fetches use more than half of their budget.
 const SCARCE_WAIT_MS_MAX: i32 = 500;
 
-/// Fetches have a budget of their own, because idle consumers would otherwise delay producers.
+/// Fetches and DescribeConfigs have budgets of their own, because idle consumers and tools would otherwise delay producers.
 static FETCH_BYTES: AtomicUsize = AtomicUsize::new(0);
+static CONFIG_BYTES: AtomicUsize = AtomicUsize::new(0);
 static OTHER_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug)]
@@ -42,14 +46,21 @@ pub(crate) struct BudgetExhausted;
 impl WideRequestBudget {
     /// Admits the request in `frame`. Only a wide one gets a permit.
     pub(crate) fn admit(self, frame: &[u8]) -> Result<Option<WideRequestPermit>, BudgetExhausted> {
-        let elements = if frame.len() < ELEMENTS_MIN { 0 } else { request_elements(frame) };
-        if elements < ELEMENTS_MIN {
+        let is = |api: ApiKey| frame.starts_with(&api.key().to_be_bytes());
+        let (used_bytes, element_bytes) = if is(ApiKey::Fetch) || is(ApiKey::ShareFetch) {
+            (&FETCH_BYTES, ELEMENT_BYTES)
+        } else if is(ApiKey::DescribeConfigs) {
+            (&CONFIG_BYTES, CONFIG_RESOURCE_BYTES)
+        } else {
+            (&OTHER_BYTES, ELEMENT_BYTES)
+        };
+        let is_wide = |elements: usize| elements * element_bytes >= ELEMENTS_MIN * ELEMENT_BYTES;
+        // An element has at least one byte.
+        let elements = if is_wide(frame.len()) { request_elements(frame) } else { 0 };
+        if !is_wide(elements) {
             return Ok(None);
         }
-        let is_fetch =
-            [ApiKey::Fetch, ApiKey::ShareFetch].iter().any(|api| frame.starts_with(&api.key().to_be_bytes()));
-        let (used_bytes, bytes) =
-            (if is_fetch { &FETCH_BYTES } else { &OTHER_BYTES }, elements * ELEMENT_BYTES);
+        let bytes = elements * element_bytes;
         let charge = |before| (before < self.limit_bytes).then_some(before + bytes);
         // ORDER: relaxed is sufficient, because the counter guards no data.
         match used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge) {

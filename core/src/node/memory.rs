@@ -102,6 +102,16 @@ impl MemoryBudget {
         WideRequestBudget { limit_bytes: (self.total_bytes / 16) as usize }
     }
 
+    /// Returns the bytes that a shard may queue for one node. That is more than its uncommitted records.
+    pub(super) fn peer_queue_bytes(&self) -> usize {
+        (self.shard_bytes / 4) as usize
+    }
+
+    /// Returns how many compressed batches the node may convert at once. A large one needs tens of MiB.
+    pub(super) fn conversions_max(&self) -> usize {
+        (self.total_bytes / (256 << 20)).max(2) as usize
+    }
+
     /// Returns the per-shard size of the write cache, rounded down to whole MiB.
     pub(super) fn write_cache_bytes(&self) -> usize {
         ((self.shard_bytes / 32) >> 20 << 20) as usize

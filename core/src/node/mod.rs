@@ -24,6 +24,7 @@ mod memory;
 pub mod outdated;
 mod permissions;
 pub mod repair;
+mod repaired;
 #[doc(hidden)]
 pub mod shard_task;
 mod shards;
@@ -109,6 +110,9 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
         notices.wait_until_registered(&shared.snapshot, opened.incarnation).and_then(|stop_signal| {
             if let Some(stop_signal) = stop_signal {
                 return Ok(stop_signal);
+            }
+            if let Err(error) = repaired::clear(&*disk, &config.data_dir) {
+                tracing::warn!(%error, "the markers of `log repair` could not be removed from the data directory");
             }
             let mailboxes =
                 || Box::new(NodeMailboxes(shards.mailboxes.iter().cloned().map(ShardMailbox).collect()));

@@ -152,6 +152,10 @@ impl ShardTask {
         // The mark of a corrupt WAL stays as it is, so that the operator can put an intact copy back.
         let wal_to_mark = start.recovered.damage.is_empty().then_some(&params.wal);
         let shard = Rc::new(RefCell::new(start.open(&*disk).map_err(error_to_string)?));
+        if params.shard.0 == 0 {
+            let repaired = super::repaired::list(&*disk, &params.data_dir).map_err(error_to_string)?;
+            shard.borrow_mut().announce_repairs(repaired);
+        }
         let opening_write = shard.borrow().durable_wal_write();
         wal_to_mark.iter().for_each(|wal| mark_wal(&*disk, wal, opening_write));
         let mailbox = unbound_mailbox.bind().map_err(error_to_string)?;
@@ -176,6 +180,7 @@ impl ShardTask {
         let context = Rc::new(HandlerContext {
             responses: responses.clone(),
             wide_requests: memory.wide_requests(),
+            last_full_metadata: RefCell::default(),
             router: router.clone(),
             own_shard: Rc::downgrade(&shard),
             node_probe: Box::new(peers.clone()),

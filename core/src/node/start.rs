@@ -262,6 +262,7 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     let descriptors = if store.is_some() { descriptors.with_store() } else { descriptors };
     descriptors.log();
     let memory = MemoryBudget::choose(config.memory, shards);
+    crate::shard::clients::limit_conversions(memory.conversions_max());
     let memory = if store.is_some() { memory.with_store() } else { memory };
     let files = Arc::new(FileCache::new(descriptors.files));
     let scheduler = Arc::new(IoScheduler::new(shards));
@@ -284,7 +285,10 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     let network = raft.map(|listener| {
         let security = peer_security(config.security.links.mode, &reloaders)
             .with_allowed_join_hosts(&config.security.links.joining);
-        (listener, peer_network(config, &identity, incarnation, &snapshot, advertised.as_ref(), security))
+        let mut network =
+            peer_network(config, &identity, incarnation, &snapshot, advertised.as_ref(), security);
+        network.limit_queues(memory.peer_queue_bytes());
+        (listener, network)
     });
     Ok(OpenedNode {
         identity,

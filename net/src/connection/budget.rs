@@ -4,9 +4,9 @@
 //! backpressure to its client. It resumes when a completed request frees memory.
 //!
 //! The limit is soft: a frame's buffer grows in steps, and one such step may exceed the limit. Also,
-//! partially received frames alone could exhaust the budget, and then no request would complete and free
+//! partially received frames could fill most of the budget, and then no request would complete and free
 //! memory. In that case, one connection at a time may exceed the budget until its frame is complete. This
-//! permission is called the overdraft. The shard therefore never holds more than the limit plus one frame and
+//! permission is called the overdraft. The shard therefore never holds more than one and a half times the limit, one frame and
 //! one growth step.
 
 use std::cell::{Cell, RefCell};
@@ -42,7 +42,10 @@ impl RequestBudget {
         {
             return true;
         }
-        if self.in_flight_bytes.get() == 0 && self.overcommitting_connection.get().is_none() {
+        // A few requests in flight may free nothing for a long time, such as a Fetch that waits for the frame being read.
+        if self.in_flight_bytes.get() <= self.limit_bytes / 2
+            && self.overcommitting_connection.get().is_none()
+        {
             // Only a connection that is partway through a frame gets the overdraft. Between frames, a client
             // may stay idle for a long time, and no other connection could use the overdraft in the meantime.
             self.overcommitting_connection.set(is_within_frame.then_some(connection_id));
@@ -133,6 +136,14 @@ mod tests {
         budget.release_request(60);
         assert_eq!(budget.used_bytes(), 60);
         assert!(budget.try_admit_read(3, true));
+    }
+
+    #[test]
+    fn a_small_request_that_waits_does_not_keep_partial_frames_from_completing() {
+        let budget = RequestBudget::new(100);
+        budget.charge_request(1, 5);
+        budget.resize(0, 100);
+        assert!(budget.try_admit_read(2, true) && !budget.try_admit_read(3, true));
     }
 
     #[test]

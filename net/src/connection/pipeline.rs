@@ -91,6 +91,18 @@ impl Pipeline {
         sequence
     }
 
+    /// Stops counting the size of a request that is in flight, and returns it.
+    pub(super) fn take_request_bytes(&mut self, sequence: u64) -> usize {
+        let index = sequence.checked_sub(self.first_sequence).and_then(|index| usize::try_from(index).ok());
+        let Some(ResponseSlot::InFlight { request_bytes }) =
+            index.and_then(|index| self.slots.get_mut(index))
+        else {
+            return 0;
+        };
+        self.request_bytes -= *request_bytes;
+        std::mem::take(request_bytes)
+    }
+
     /// Fills a slot. Returns the size of its request in bytes, or `None` if the slot was already filled.
     pub(super) fn fill(&mut self, sequence: u64, response: Response) -> Option<usize> {
         let index = usize::try_from(sequence.checked_sub(self.first_sequence)?).ok()?;

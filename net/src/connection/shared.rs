@@ -250,6 +250,13 @@ impl Slot {
         self.shared.request_move(shard);
     }
 
+    /// Takes this request out of the shard's budget, because it waits for requests that have yet to be read. Internal.
+    #[doc(hidden)]
+    pub fn release_budget(&self) {
+        let bytes = self.shared.pipeline.borrow_mut().take_request_bytes(self.sequence);
+        self.shared.request_budget.release_request(bytes);
+    }
+
     /// Starts no further request of this connection for `mute_ms` milliseconds.
     pub fn mute(&self, mute_ms: u64) {
         self.shared.mute(mute_ms);

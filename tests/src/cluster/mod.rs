@@ -149,6 +149,7 @@ pub struct Cluster {
     /// Error texts that the server log check accepts; see [`logs`].
     expected_errors: Vec<String>,
     server: Option<PathBuf>,
+    _permit: Option<crate::admission::LargeClusterPermit>,
 }
 
 impl Cluster {
@@ -169,6 +170,7 @@ impl Cluster {
     /// Creates a cluster without starting its nodes.
     #[must_use]
     pub fn prepare(name: &str, options: Options) -> Self {
+        let permit = (options.shards.len() >= 5).then(crate::admission::wait_for_large_cluster);
         let directory = paths::scratch(name);
         let network_faults = Arc::new(NetworkFaults::default());
         let count = i32::try_from(options.shards.len()).expect("a few nodes");
@@ -192,6 +194,7 @@ impl Cluster {
             directory,
             expected_errors: Vec::new(),
             server: options.server,
+            _permit: permit,
         }
     }
 

@@ -9,8 +9,11 @@ use chronik_tests::broker::{Broker, Options};
 use chronik_tests::lock;
 use chronik_tests::process::status_kib;
 use chronik_tests::records::{batch, read_all};
+use chronik_tests::store::list_offset;
 use chronik_tests::topics::create;
 use chronik_tests::wire::{Connection, produce_request};
+use chronik_wal::compress::Compression;
+use chronik_wal::records::recompress;
 
 const SHARDS: i32 = 16;
 const MEMORY_MIB: u64 = 512;
@@ -48,6 +51,34 @@ fn small_batches_in_large_requests_stay_within_the_memory() {
 }
 
 #[test]
+fn batches_that_grow_in_a_conversion_stay_within_the_memory() {
+    let _machine = lock::machine_shared();
+    let mut broker =
+        Broker::start_with("grown-batches", Options::default().shards(4).argument("--memory=256MiB"));
+    let (mut connection, process_id) = (broker.connect(), broker.process().id());
+    create(&mut connection, "t", 1, &[("compression.type", "uncompressed")]);
+    let (levels, caps) = Default::default();
+    let small = recompress(&batch(&["x".repeat(900_000)]), Compression::Zstd, &levels, &caps).unwrap();
+    let mut request = produce_request("t", 0, small, -1);
+    request.timeout_ms = 60_000;
+    let mut connections = Vec::from_iter((0..50).map(|_| broker.connect()));
+    for connection in &mut connections {
+        for _ in 0..8 {
+            let header = connection.next_header(ApiKey::Produce, 9);
+            connection.send_raw(&request.clone().encode(&header).unwrap().to_contiguous()).unwrap();
+        }
+    }
+    for _ in 0..8 {
+        for connection in &mut connections {
+            connection.receive().unwrap();
+            let heap_mib = status_kib(process_id, "RssAnon") / 1024;
+            assert!(heap_mib <= 256, "the heap has {heap_mib} MiB");
+        }
+    }
+    assert_eq!(list_offset(&mut connection, "t", 0, -1), (0, 400));
+}
+
+#[test]
 fn requests_with_very_many_elements_stay_within_the_memory() {
     const ELEMENTS: i32 = 100_000;
     let _machine = lock::machine_shared();
@@ -60,7 +91,11 @@ fn requests_with_very_many_elements_stay_within_the_memory() {
     let fetch_limits = [[-1, 60_000, i32::MAX, 1 << 20].map(i32::to_be_bytes).concat(), vec![0]].concat();
     let fetched = of_topic(each(|number| [number, 0, 0, 1_000].map(i32::to_be_bytes).concat()));
     let produced = of_topic(each(|number| [number, -1].map(i32::to_be_bytes).concat()));
+    let groups =
+        (0..5_000).flat_map(|number| [format!("\x20\0\x06{number:06}").as_bytes(), &[0xff; 4]].concat());
+    let described = [5_000_i32.to_be_bytes().to_vec(), groups.collect(), vec![1]].concat();
     for (api, version, body) in [
+        (ApiKey::DescribeConfigs, 1, described),
         (ApiKey::Fetch, 4, [fetch_limits, fetched].concat()),
         (ApiKey::Produce, 3, [b"\xff\xff\0\x01\0\0\x10\0", &produced[..]].concat()),
         (ApiKey::Metadata, 4, [&names[..], &[0]].concat()),
@@ -115,9 +150,6 @@ fn the_compression_of_a_topic_runs_on_helper_threads() {
     let [shards, helpers] = [0, 1].map(|kind| cpu_ns(process_id)[kind] - before[kind]);
     assert!(shards < helpers, "the shards ran for {shards} ns, and the other threads for {helpers} ns");
     let served = connection.fetch("t", 0, 0, 0).unwrap().records.concat();
-    assert_eq!(
-        chronik_wal::batch::peek(&served).unwrap().compression(),
-        Ok(chronik_wal::compress::Compression::Gzip)
-    );
+    assert_eq!(chronik_wal::batch::peek(&served).unwrap().compression(), Ok(Compression::Gzip));
     assert_eq!(read_all(&mut connection, "t", 0).unwrap().len(), 2_000);
 }

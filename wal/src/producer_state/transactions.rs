@@ -108,6 +108,17 @@ impl ProducerTable {
             .then_some((verification.epoch, marker))
     }
 
+    /// Returns whether the producer's open transaction is older than the one that a marker ends, so that its own marker was
+    /// lost. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_open_before(&self, producer_id: i64, marker_epoch: i16, version: i16) -> bool {
+        let epoch = marker_epoch.saturating_sub(i16::from(version >= 2));
+        self.producers
+            .get(&producer_id)
+            .is_some_and(|one| one.is_in_transaction() && one.newest_epoch() < epoch)
+    }
+
     /// Records that the coordinator rejected the verification or did not reply.
     pub fn cancel_verification(&mut self, producer_id: i64, number: u64) {
         if self.verifications.get(&producer_id).is_some_and(|pending| pending.number == number) {

@@ -84,6 +84,7 @@ impl RecoverPartitionsArgs {
             dead_nodes: self.dead_nodes.clone(),
             accepts_loss: self.accept_loss,
             discards_objects: self.discard_objects,
+            repaired: Vec::new(),
         }
     }
 }
@@ -222,9 +223,10 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
         RecoveryAction::KeepCopy => {
             (format!("offsets {start}..{end}"), format!("any records from offset {end} on"))
         }
-        RecoveryAction::KeepRepaired => {
-            (format!("offsets from {start} on"), format!("any records before offset {start}"))
-        }
+        RecoveryAction::KeepRepaired => (
+            format!("offsets from {start} on"),
+            format!("any records before offset {start}, or in a corrupt segment"),
+        ),
         _ => ("nothing".to_owned(), "ALL RECORDS".to_owned()),
     };
     vec![

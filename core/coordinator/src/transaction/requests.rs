@@ -32,6 +32,13 @@ impl TransactionCoordinator {
         if id.is_empty() || id.len() > STRING_BYTES_MAX {
             return self.reject(call, ErrorCode::InvalidRequest);
         }
+        // The node that has allocated this id has yet to learn of a recovery. The id could never commit.
+        if let TransactionOperation::Init { spare: Some(unused), .. }
+        | TransactionOperation::End { spare: Some(unused), .. } = &operation
+            && self.topics.may_have_lost_state(&id, *unused)
+        {
+            return self.reject(call, ErrorCode::CoordinatorLoadInProgress);
+        }
         match operation {
             TransactionOperation::Init {
                 timeout_ms,
@@ -113,7 +120,7 @@ impl TransactionCoordinator {
                 self.queue_request(call, id, retry);
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => {
-                let may_have_lost_epochs = self.topics.may_have_lost_epochs(value.producer_id);
+                let may_have_lost_epochs = self.topics.may_have_lost_state(id, value.producer_id);
                 match value.prepare_init(
                     previous_producer,
                     unused_producer_id,
@@ -274,9 +281,18 @@ impl TransactionCoordinator {
             true => value.validate_end_with_bump(producer, is_commit),
             false => value.validate_end(producer, is_commit, transaction.has_pending_transition),
         };
+        // A recovery may have lost some partitions of this transaction, or all of it (core/docs/safety.md, rule 27). Only an
+        // epoch of its own proves that it is the one that has ended.
+        let may_be_incomplete = |decision| {
+            (decision == EndTxnDecision::Begin || version < FIRST_VERSION_WITH_EPOCH_BUMP)
+                && self.topics.may_have_lost_state(id, producer.id)
+        };
         match validated {
             Err(ErrorCode::ConcurrentTransactions) => self.queue_request(call, id, retry),
             Err(error) => self.reject(call, error),
+            Ok(decision) if is_commit && may_be_incomplete(decision) => {
+                self.reject(call, ErrorCode::ProducerFenced)
+            }
             Ok(EndTxnDecision::AlreadyEnded) => {
                 let response = TransactionResponse::Producer(value.producer());
                 self.reply(call, response);

@@ -14,6 +14,8 @@ use std::sync::Arc;
 use chronik_core_health::recovery::{
     PartitionRecovery, RECOVERIES_PER_REQUEST_MAX, RecoveryAction, RecoveryRequest,
 };
+use chronik_net_codec::messages::UpdateFeaturesRequest;
+use chronik_net_codec::tags;
 use chronik_wal_format::planted::InternalBug;
 use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId, Term};
 
@@ -25,6 +27,8 @@ use crate::membership::selection::{Evidence, Selection, select, survivors};
 use crate::membership::{
     BLIND_TERM_INCREASE, Recovery, ReplicaReports, ReplicaStatus, TERM_INCREASE, is_replaced,
 };
+use crate::names::CLUSTER_METADATA;
+use crate::requests::ControllerRequest;
 use crate::snapshot::{Snapshot, TopicView};
 use crate::state::{MetadataState, Partition, Topic};
 use crate::store::StoreChange;
@@ -139,7 +143,7 @@ impl Controller {
                     let survivors = if source.is_some() { survivors(&evidence) } else { Vec::new() };
                     let mut begin = state.begin_recovery(one.key, (node, source), term, nodes, survivors);
                     reuses_offsets = true;
-                    begin.extend(state.announce_loss(&one.topic.name));
+                    begin.extend(state.announce_loss(&one.topic.name, one.key.1));
                     assert!(
                         state.apply_batch(&begin).iter().all(Result::is_ok),
                         "planned a conflicting recovery"
@@ -156,6 +160,26 @@ impl Controller {
         }
         let response = serde_json::to_vec(&results).expect("the results are plain data");
         self.finish_request(commands, response, Vec::new(), Some(id))
+    }
+
+    /// Plans the announcement of the internal partitions that `log repair` has shortened, if the request is one.
+    pub fn plan_repair_announcement(&mut self, json: &[u8], id: RequestId) -> Option<Plan<()>> {
+        let request = serde_json::from_slice::<RecoveryRequest>(json).ok();
+        let repaired = &request.filter(|request| !request.repaired.is_empty())?.repaired;
+        let (mut state, mut commands) = (self.speculative.clone(), Vec::new());
+        // ORDER: the marks of transaction coordinators name the next producer id.
+        let skip =
+            repaired.iter().any(|(topic, _)| topic == CLUSTER_METADATA).then(|| state.skip_producer_ids());
+        state.apply_batch(skip.as_slice());
+        commands.extend(skip);
+        for (topic, index) in repaired {
+            if state.topic(topic).is_some_and(|topic| state.partition(&topic.id, *index).is_some()) {
+                let steps = state.announce_loss(topic, *index);
+                state.apply_batch(&steps);
+                commands.extend(steps);
+            }
+        }
+        Some(self.finish_request(commands, (), Vec::new(), Some(id)))
     }
 
     /// Advances the recoveries whose survivors are no longer needed, whose topics were deleted, or whose reassignments an
@@ -188,6 +212,20 @@ impl Controller {
             one.partition.replicas.iter().any(|replica| replica.node == node && !state.is_lost(*replica))
         };
         selected(state, &all).into_iter().filter(is_held).map(|one| (one.key, one.partition.group)).collect()
+    }
+}
+
+impl ControllerRequest {
+    /// Returns the request that announces the internal partitions which `log repair` has shortened. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repair_announcement(repaired: Vec<(String, i32)>) -> Self {
+        let json = serde_json::to_vec(&RecoveryRequest { repaired, ..RecoveryRequest::default() })
+            .unwrap_or_default();
+        Self::UpdateFeatures(
+            UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::RECOVERY, json.into()),
+            1,
+        )
     }
 }
 

@@ -6,7 +6,7 @@
 //! directory.NODE.DIRECTORY_ID.FIRST_PEER                            level 1
 //! recovery.TOPIC_ID.PARTITION.SOURCE.PEER.TERM.NODE,…[.NODE:PEER]…  level 1, then 2 while refilling
 //! recovery.share_group_state                                        level 1, once that topic has had a recovery
-//! recovery.transaction_state.PRODUCER_ID                            level 1, the next id at that topic's last recovery
+//! recovery.transaction_state.PARTITION.PRODUCER_ID                  level 1, the next id at that partition's last recovery
 //! ```
 //! SOURCE is 0 for none, and each NODE:PEER is a survivor.
 //!
@@ -97,7 +97,8 @@ pub(super) struct Marks {
     pub(super) directories: BTreeMap<NodeId, DirectoryMark>,
     pub(super) recoveries: BTreeMap<PartitionKey, Recovery>,
     pub(super) may_lack_share_state: bool,
-    pub(super) first_trusted_producer_id: i64,
+    /// By partition of the transaction coordinators' topic.
+    pub(super) first_trusted_producer_ids: BTreeMap<i32, i64>,
 }
 
 impl Marks {
@@ -109,8 +110,8 @@ impl Marks {
 
     /// Records the new level of a feature. A mark is cleared before its successor is set.
     pub(super) fn update(&mut self, feature: &str, level: i16) {
-        if let Some(Ok(id)) = feature.strip_prefix(TRANSACTION_STATE_RECOVERED).map(str::parse) {
-            self.first_trusted_producer_id = self.first_trusted_producer_id.max(id);
+        if let Some((partition, id)) = parse_transaction_state(feature) {
+            self.first_trusted_producer_ids.insert(partition, id);
         }
         match (parse_directory(feature), parse_recovery(feature, level), level) {
             (Some((node, _)), _, 0) => _ = self.directories.remove(&node),
@@ -126,6 +127,11 @@ fn parse_directory(feature: &str) -> Option<(NodeId, DirectoryMark)> {
     let mut parts = feature.strip_prefix(DIRECTORY)?.split('.');
     let (node, directory) = (NodeId(parts.next()?.parse().ok()?), parts.next()?.parse().ok()?);
     Some((node, DirectoryMark { directory, first_peer: PeerId(parts.next()?.parse().ok()?) }))
+}
+
+fn parse_transaction_state(feature: &str) -> Option<(i32, i64)> {
+    let (partition, id) = feature.strip_prefix(TRANSACTION_STATE_RECOVERED)?.split_once('.')?;
+    Some((partition.parse().ok()?, id.parse().ok()?))
 }
 
 fn parse_recovery(feature: &str, level: i16) -> Option<(PartitionKey, Recovery)> {
@@ -209,18 +215,19 @@ impl MetadataState {
         Command::AllocateProducerIds { node: NodeId(-1), first, count: 1 }
     }
 
-    /// Returns the commands that tell the users of an internal topic that it may have lost records. Internal.
+    /// Returns the commands that tell the users of an internal topic that a partition may have lost records. Internal.
     #[doc(hidden)]
     #[must_use]
-    pub fn announce_loss(&self, topic: &str) -> Vec<Command> {
+    pub fn announce_loss(&self, topic: &str, partition: i32) -> Vec<Command> {
         match topic {
             SCHEMAS => vec![crate::registry::recovery_command(self)],
             SHARE_STATE => vec![Command::SetFeature { name: SHARE_STATE_RECOVERED.to_owned(), level: 1 }],
             TRANSACTION_STATE => {
-                let earlier = self.features_with_prefix(TRANSACTION_STATE_RECOVERED.to_owned());
+                let prefix = format!("{TRANSACTION_STATE_RECOVERED}{partition}.");
+                let earlier = self.features_with_prefix(prefix.clone());
                 let cleared =
                     earlier.map(|(name, _)| Command::SetFeature { name: name.to_owned(), level: 0 });
-                let name = format!("{TRANSACTION_STATE_RECOVERED}{}", self.next_producer_id());
+                let name = format!("{prefix}{}", self.next_producer_id());
                 cleared.chain([Command::SetFeature { name, level: 1 }]).collect()
             }
             _ => Vec::new(),

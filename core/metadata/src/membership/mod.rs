@@ -91,8 +91,18 @@ impl Snapshot {
     }
 
     /// Returns the first producer id that is newer than every recovery of the transaction coordinators' state.
-    pub(crate) fn first_id_after_recoveries(&self) -> i64 {
-        self.membership_marks().first_trusted_producer_id
+    pub fn first_id_after_recoveries(&self) -> i64 {
+        self.membership_marks().first_trusted_producer_ids.values().copied().max().unwrap_or(0)
+    }
+
+    /// Returns whether a producer id is older than the last recovery of a transactional id's coordinator.
+    pub(crate) fn precedes_coordinator_recovery(&self, transactional_id: &str, producer_id: i64) -> bool {
+        let first_ids = &self.membership_marks().first_trusted_producer_ids;
+        !first_ids.is_empty()
+            && self
+                .coordinator_partition(crate::names::TRANSACTION_STATE, transactional_id)
+                .and_then(|(partition, _)| first_ids.get(&partition))
+                .is_some_and(|first| producer_id < *first)
     }
 
     /// Returns the recoveries in progress.

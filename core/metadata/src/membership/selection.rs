@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use chronik_wal_format::types::{NodeId, RaftIndex};
 
-use super::{Recovery, ReplicaReport, ReplicaReports, ReplicaStatus};
+use super::{Recovery, ReplicaReport, ReplicaReports, ReplicaStatus, is_replaced};
 use crate::command::Replica;
 use crate::state::Partition;
 
@@ -46,6 +46,15 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
         match reports.get(&(partition.group, node)) {
             Some(ReplicaStatus::Intact(report)) if copies.iter().any(|one| one.peer == report.peer) => {
                 intact.push((node, report))
+            }
+            // That node is about to start the partition empty, and to accept records.
+            Some(ReplicaStatus::Absent)
+                if awaited.is_some_and(|one| {
+                    let chosen = Replica { node, peer: one.peer };
+                    one.source.is_none() && copies.contains(&chosen) && !is_replaced(chosen, copies)
+                }) =>
+            {
+                silent = Some(node)
             }
             Some(ReplicaStatus::Absent) => {}
             Some(ReplicaStatus::Corrupt) => corrupt.push(node),

@@ -17,8 +17,8 @@ impl Topics for Snapshot {
         self.groups.settings(group).clone()
     }
 
-    fn may_have_lost_epochs(&self, producer_id: i64) -> bool {
-        producer_id < self.first_id_after_recoveries()
+    fn may_have_lost_state(&self, transactional_id: &str, producer_id: i64) -> bool {
+        self.precedes_coordinator_recovery(transactional_id, producer_id)
     }
 
     fn topic(&self, name: &str) -> Option<KnownTopic> {

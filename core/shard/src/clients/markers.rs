@@ -129,13 +129,15 @@ impl ClientRequests {
     }
 
     fn propose_marker(&mut self, context: &mut ShardContext, item: MarkerItem) -> Result<u64, ErrorCode> {
-        let MarkerItem { group, producer, marker, version } = item;
+        let MarkerItem { group, producer, mut marker, version } = item;
         let (partition, term) = context.leader_partition(group)?;
         let checked = partition.producers.check_marker(producer.id, producer.epoch, marker, version);
         checked.map_err(|rejection| match rejection {
             MarkerRejection::InvalidEpoch => ErrorCode::InvalidProducerEpoch,
             MarkerRejection::CoordinatorFenced => ErrorCode::TransactionCoordinatorFenced,
         })?;
+        // The open records are then those of an earlier transaction, which may have been aborted (rule 27).
+        marker.commits &= !partition.producers.is_open_before(producer.id, producer.epoch, version);
         let mut data = marker.batch(producer.id, producer.epoch, context.now.wall_ms);
         let is_full =
             !context.has_capacity(data.len() as u64) || context.is_proposal_blocked(group, data.len());

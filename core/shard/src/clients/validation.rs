@@ -8,7 +8,9 @@
 //!
 //! Bounds, as in `waiting_batches.rs`: the bytes count against the shard's memory budget, and each batch
 //! belongs to a request with a deadline. A validation needs little memory beyond its input, whatever the
-//! decompressed size, and a conversion holds one decompressed batch. Because only one job runs at a time, the shard's other helper thread stays free.
+//! decompressed size, and a conversion holds one decompressed batch (`conversion_limit.rs`). A job ends early if its batches grow far beyond their
+//! charge, and the next one then waits for capacity. Because only one job runs at a time, the shard's other helper thread
+//! stays free.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use chronik_wal::batch::{
 use chronik_wal::compress::Compression;
 use chronik_wal::types::RaftGroupId;
 
+use super::conversion_limit::ConversionPermit;
 use super::waiting_batches::WaitingBatch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
@@ -30,6 +33,9 @@ use crate::{Job, JobOwner};
 
 /// Batches are added to a job until it has this many bytes.
 const JOB_BYTES: usize = 1 << 20;
+
+/// A job returns the rest of its batches unprocessed once the others have this many bytes.
+const JOB_OUTPUT_BYTES: usize = 2 * JOB_BYTES;
 
 /// Maximum number of batches per job.
 const JOB_BATCHES_MAX: usize = 256;
@@ -49,15 +55,17 @@ struct Checks {
 impl Checks {
     /// Returns the bytes that count against the memory budget while a batch is queued.
     fn charged_bytes(&self, records: &[u8]) -> usize {
-        let is_compressed =
-            || peek(records).is_ok_and(|info| info.compression().ok() != Some(Compression::None));
-        match self.limits.as_ref().filter(|_| self.target_codec.is_some() && is_compressed()) {
+        match self.limits.as_ref().filter(|_| self.target_codec.is_some() && is_compressed(records)) {
             Some(limits) => {
                 (records.len() * CONVERSION_GROWTH).min(limits.max_message_bytes).max(records.len())
             }
             None => records.len(),
         }
     }
+}
+
+fn is_compressed(records: &[u8]) -> bool {
+    peek(records).is_ok_and(|info| info.compression().ok() != Some(Compression::None))
 }
 
 /// The batches that are awaiting or undergoing validation, and those queued behind them.
@@ -69,6 +77,10 @@ pub(crate) struct ValidationQueue {
     in_flight: Vec<(WaitingBatch, usize)>,
     /// Number of batches per Raft group in `waiting` and `in_flight` together.
     batch_counts: BTreeMap<RaftGroupId, usize>,
+    /// The bytes that those batches are charged with.
+    charged_bytes: u64,
+    /// Whether the batches of the last job have grown beyond their charge, so that the memory budget may be exceeded.
+    is_overdrawn: bool,
 }
 
 impl ValidationQueue {
@@ -97,8 +109,10 @@ impl ValidationQueue {
         (!batches.is_empty()).then_some(ValidateJob(batches))
     }
 
-    /// Removes one batch of a finished job from its Raft group's count.
-    fn finish_batch(&mut self, group: RaftGroupId) {
+    /// Removes one batch from its Raft group's count, and from the memory budget.
+    fn finish_batch(&mut self, context: &mut ShardContext, group: RaftGroupId, charged_bytes: usize) {
+        self.charged_bytes -= charged_bytes as u64;
+        context.memory.validating_bytes -= charged_bytes as u64;
         if let Some(count) = self.batch_counts.get_mut(&group) {
             *count -= 1;
             if *count == 0 {
@@ -119,14 +133,27 @@ pub struct ValidatedBatch {
     /// The validation result; `None` if the batch needed no validation.
     validated: Option<Result<(), BatchError>>,
     needs_schema_ids: bool,
+    /// What the batch still needs, if the job has ended before it.
+    postponed: Option<Checks>,
 }
 
 impl ValidateJob {
     /// Validates and converts the batches, and corrects their headers. Can take a long time.
     #[must_use]
     pub fn run(self) -> Vec<ValidatedBatch> {
+        let mut output_bytes = 0;
         let validate = |(mut records, checks): (BytesMut, Checks)| {
+            if output_bytes >= JOB_OUTPUT_BYTES {
+                return ValidatedBatch {
+                    records,
+                    validated: None,
+                    needs_schema_ids: false,
+                    postponed: Some(checks),
+                };
+            }
             let validated = checks.limits.map(|limits| {
+                let _permit =
+                    (checks.target_codec.is_some() && is_compressed(&records)).then(ConversionPermit::wait);
                 let info = validate_produced(&records, &limits)?;
                 match &checks.target_codec {
                     Some(target) => records = target.convert(&records, &limits)?,
@@ -136,7 +163,8 @@ impl ValidateJob {
             });
             let needs_schema_ids =
                 checks.needs_schema_ids && !checks.known_ids.is_some_and(|ids| ids.cover(&records));
-            ValidatedBatch { records, validated, needs_schema_ids }
+            output_bytes += records.len();
+            ValidatedBatch { records, validated, needs_schema_ids, postponed: None }
         };
         self.0.into_iter().map(validate).collect()
     }
@@ -170,7 +198,9 @@ impl ClientRequests {
                 return self.check_schema_ids(context, waiting_batch, checks.needs_schema_ids);
             }
         }
-        context.memory.validating_bytes += checks.charged_bytes(&waiting_batch.item.records) as u64;
+        let charged_bytes = checks.charged_bytes(&waiting_batch.item.records) as u64;
+        context.memory.validating_bytes += charged_bytes;
+        self.validation.charged_bytes += charged_bytes;
         self.validation.push(waiting_batch, checks);
         self.start_next_validation(context);
         None
@@ -181,7 +211,24 @@ impl ClientRequests {
         context.leader_term(item.group).is_ok() || self.must_queue(context, item.group, item.records.len())
     }
 
-    fn start_next_validation(&mut self, context: &mut ShardContext) {
+    /// Also called once per step, because the queue may be waiting for capacity.
+    pub(crate) fn start_next_validation(&mut self, context: &mut ShardContext) {
+        let queue = &mut self.validation;
+        if queue.is_overdrawn {
+            while queue.waiting.front().is_some_and(|(batch, _)| !self.produces.contains_key(&batch.slice))
+                && let Some((batch, checks)) = queue.waiting.pop_front()
+            {
+                queue.finish_batch(context, batch.item.group, checks.charged_bytes(&batch.item.records));
+                context.expect_sequence_gaps(batch.item.group);
+            }
+            // The queue's own charge is left out, because only a job can free it.
+            context.memory.validating_bytes -= queue.charged_bytes;
+            queue.is_overdrawn = !context.has_capacity(0);
+            context.memory.validating_bytes += queue.charged_bytes;
+            if queue.is_overdrawn {
+                return;
+            }
+        }
         if let Some(job) = self.validation.next_job() {
             context.start_job(JobOwner::Validation, Job::Open(job));
         }
@@ -191,12 +238,17 @@ impl ClientRequests {
     pub(crate) fn on_validated(&mut self, context: &mut ShardContext, batches: Vec<ValidatedBatch>) {
         let in_flight = std::mem::take(&mut self.validation.in_flight);
         assert_eq!(in_flight.len(), batches.len(), "a validation job returns every batch");
-        for ((mut waiting_batch, charged_bytes), ValidatedBatch { records, validated, needs_schema_ids }) in
-            in_flight.into_iter().zip(batches)
-        {
-            self.validation.finish_batch(waiting_batch.item.group);
-            context.memory.validating_bytes -= charged_bytes as u64;
+        let mut postponed_count = 0;
+        for ((mut waiting_batch, charged_bytes), batch) in in_flight.into_iter().zip(batches) {
+            let ValidatedBatch { records, validated, needs_schema_ids, postponed } = batch;
+            self.validation.is_overdrawn |= records.len() > charged_bytes;
             waiting_batch.item.records = records;
+            if let Some(checks) = postponed {
+                self.validation.waiting.insert(postponed_count, (waiting_batch, checks));
+                postponed_count += 1;
+                continue;
+            }
+            self.validation.finish_batch(context, waiting_batch.item.group, charged_bytes);
             if !self.produces.contains_key(&waiting_batch.slice) {
                 context.expect_sequence_gaps(waiting_batch.item.group);
                 continue;

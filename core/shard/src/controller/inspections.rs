@@ -15,7 +15,7 @@ use chronik_net_codec::messages::UpdateFeaturesResponse;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_net_codec::tags;
 use chronik_wal::tiered::History;
-use chronik_wal::types::{NodeId, RaftGroupId};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 use kafka_protocol::ResponseError;
 
 use super::requests::tagged_reply;
@@ -54,6 +54,8 @@ pub(super) struct Inspection {
     awaited: BTreeSet<(RaftGroupId, NodeId)>,
     reports: ReplicaReports,
     progress_at_ms: u64,
+    /// The first peer id that was free when it began.
+    next_peer: PeerId,
 }
 
 impl Inspection {
@@ -94,8 +96,11 @@ impl ControllerHost {
         json: &[u8],
         timeout_ms: u32,
     ) {
-        let Some(controller) = &self.controller else { return };
         let live_nodes = self.live_nodes(context);
+        let Some(controller) = &mut self.controller else { return };
+        if let Some(plan) = controller.plan_repair_announcement(json, id) {
+            return self.submit_plan(context, requester, plan.map(|()| tagged_reply(Ok(()))), timeout_ms);
+        }
         let prepared =
             match live_nodes.iter().find(|node| context.has_protocol_version_below(**node, RECOVERY_FROM)) {
                 Some(node) => Err(format!(
@@ -140,8 +145,8 @@ impl ControllerHost {
         replicas.into_iter().for_each(|(group, node)| unsent.entry(node).or_default().push(group));
         let (id, nodes) = (self.forwards.new_query_id(), Vec::from_iter(unsent.keys().copied()));
         let (awaited, reports) = Default::default();
-        let mut inspection =
-            Inspection { request, unsent, awaited, reports, progress_at_ms: context.now.mono_ms };
+        let (progress_at_ms, (_, next_peer)) = (context.now.mono_ms, self.state.next_ids());
+        let mut inspection = Inspection { request, unsent, awaited, reports, progress_at_ms, next_peer };
         nodes.into_iter().for_each(|node| inspection.send(context, id, node, IN_FLIGHT_MAX));
         if inspection.awaited.is_empty() {
             return self.end_inspection(context, inspection);
@@ -189,7 +194,7 @@ impl ControllerHost {
     fn end_inspection(
         &mut self,
         context: &mut ShardContext,
-        Inspection { request, reports, .. }: Inspection,
+        Inspection { request, mut reports, next_peer, .. }: Inspection,
     ) {
         let InspectedRequest { requester, id, deadline_ms, purpose } = request;
         let (live_nodes, silent_node) = (self.live_nodes(context), self.recently_silent_node(context));
@@ -212,7 +217,20 @@ impl ControllerHost {
                 let reply = ControllerReply::Refused(ResponseError::RequestTimedOut, reason);
                 self.reply_without_change(context, requester, reply, timeout_ms)
             }
+            // A second plan would report other results than those that were carried out.
+            Purpose::Recovery(_) if controller.speculative_state().is_request_completed(&id) => {
+                let reason = "the result was lost with the previous controller; try again".to_owned();
+                let reply = ControllerReply::Refused(ResponseError::RequestTimedOut, reason);
+                self.reply_without_change(context, requester, reply, timeout_ms)
+            }
             Purpose::Recovery(request) => {
+                // A report says nothing about a replica that was assigned after it, such as that of another recovery.
+                let topics = controller.speculative_state().topics().values();
+                let changed: BTreeSet<RaftGroupId> = (topics.flat_map(|topic| &topic.partitions))
+                    .filter(|partition| partition.replicas.iter().any(|replica| replica.peer >= next_peer))
+                    .map(|partition| partition.group)
+                    .collect();
+                reports.retain(|(group, _), _| !changed.contains(group));
                 let generation = History::next_generation(self.state.store_generation(), context.now.wall_ms);
                 let snapshot = self.builder.current();
                 let plan =

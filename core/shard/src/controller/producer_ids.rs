@@ -28,6 +28,7 @@ impl ControllerHost {
     pub(super) fn serve_producer_ids(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         while let Some((call, deadline_ms)) = self.producer_id_waiters.front().copied() {
+            self.producer_ids.skip_to(self.builder.current().first_id_after_recoveries());
             match self.producer_ids.take(self.is_registered(context.node)) {
                 ProducerIdAllocation::Id(id) => {
                     self.producer_id_waiters.pop_front();

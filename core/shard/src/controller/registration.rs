@@ -8,6 +8,7 @@ use kafka_protocol::ResponseError;
 
 use super::ControllerHost;
 use super::forward::Requester;
+use crate::Shard;
 use crate::context::ShardContext;
 use crate::controller::{ControllerReply, ControllerRequest};
 
@@ -30,6 +31,18 @@ pub struct Registration {
     leaderless_since_ms: Option<u64>,
     /// Why the last attempt has failed, and whether that is an error.
     pub(super) refusal: Option<(String, bool)>,
+    /// The internal partitions that `log repair` has shortened, until the metadata has recorded that.
+    repaired: Vec<(String, i32)>,
+}
+
+impl Shard {
+    /// Makes the node announce, before it registers, that `log repair` has shortened these partitions. Internal.
+    #[doc(hidden)]
+    pub fn announce_repairs(&mut self, repaired: Vec<(String, i32)>) {
+        if let Some(controller) = &mut self.controller {
+            controller.registration.repaired = repaired;
+        }
+    }
 }
 
 impl ControllerHost {
@@ -45,7 +58,8 @@ impl ControllerHost {
         if let Some(reporter_suffix) = reporter_suffix {
             let reason = format!(
                 "node {node} was removed from the cluster{reporter_suffix}: stop it, or start it on an empty data directory to let \
-                 it join again"
+                 it join again. Keep this directory until `cluster health` prints healthy, because it may have the only copy of a \
+                 partition"
             );
             return self.report_join_status(context, &reason, true);
         }
@@ -70,7 +84,10 @@ impl ControllerHost {
             return self.warn_no_leader(context);
         }
         self.registration.in_flight = true;
-        let request = ControllerRequest::Register(node, Box::new(self.local_broker.clone()));
+        let request = match self.registration.repaired.is_empty() {
+            true => ControllerRequest::Register(node, Box::new(self.local_broker.clone())),
+            false => ControllerRequest::repair_announcement(self.registration.repaired.clone()),
+        };
         self.submit(context, Requester::Registration, request, ATTEMPT_TIMEOUT_MS);
     }
 
@@ -106,6 +123,10 @@ impl ControllerHost {
         let registration = &mut self.registration;
         let (initial_backoff_ms, max_backoff_ms) = BACKOFF_MS;
         registration.in_flight = false;
+        if matches!(reply, ControllerReply::UpdateFeatures(response) if response.error_code == 0) {
+            registration.repaired.clear();
+            return self.schedule_periodic_tasks(context, 0);
+        }
         registration.backoff_ms = match reply {
             ControllerReply::Done => initial_backoff_ms,
             _ => (registration.backoff_ms * 2).clamp(initial_backoff_ms, max_backoff_ms),

@@ -87,7 +87,7 @@ impl ControllerHost {
             return self.plan_and_submit(context, requester, id, &request, timeout_ms);
         }
         let reason = format!(
-            "its data directory is empty, and {} partition(s) have no majority without the one that node {node} had \
+            "its data directory is empty, and {} partition(s) have no majority or no intact copy without the one that node {node} had \
              before; `cluster health` lists them. If that disk is not mounted, stop this node, mount the disk and start \
              the node again. If other nodes are down, start them. If the disk is permanently lost, run `chronik-server \
              cluster recover-partitions --dead-nodes {node} --dry-run`",

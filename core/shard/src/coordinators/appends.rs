@@ -227,6 +227,10 @@ impl<C: Coordinator> Coordinators<C> {
         if context.partitions.get(&group).is_none_or(|partition| partition.producers.has_marker_in_flight()) {
             return;
         }
+        // A replica on a node that has yet to be upgraded may have state that this one lacks.
+        if context.may_lack_records(group) {
+            return;
+        }
         let live = host.coordinator.live_records();
         let open = host.coordinator.open_records();
         let all = live.iter().chain(open.iter().flat_map(|(_, records)| records));

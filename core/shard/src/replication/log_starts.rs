@@ -7,6 +7,9 @@
 //! ```text
 //! a suspect leads ─▶ leadership moves to the replica that begins first ─▶ it replaces the others (`membership.rs`)
 //! ```
+//! If no replica begins earlier, the leader records that in a `LogStart` entry with the negated offset. That explains the
+//! start but deletes nothing, so files that are set aside stay (`set_aside.rs`), and older versions ignore it.
+//!
 //! Invariant: while another replica may have records that a suspect lacks, the suspect does not report them as deleted,
 //! and does not remove a replica.
 
@@ -38,7 +41,7 @@ const FIRST_REQUEST_AFTER_S: u8 = 2;
 pub(crate) struct LogStarts {
     /// The local replicas that may be suspects, each with the seconds until its next request.
     suspects: BTreeMap<RaftGroupId, u8>,
-    /// The log start offsets and high watermarks that other replicas have reported.
+    /// The log start offsets and log end offsets that other replicas have reported.
     reported: BTreeMap<RaftGroupId, BTreeMap<PeerId, (KafkaOffset, KafkaOffset)>>,
 }
 
@@ -74,12 +77,43 @@ impl ShardContext {
         let explains = |entry: &LogEntry| match entry.tiered().map(|entry| entry.change) {
             // A leader uploads nothing while its own start is uncertain.
             Some(TieredChange::Object { log_start, .. }) => log_start >= start,
-            Some(TieredChange::Clear(_)) => !partition.is_compacted(),
-            Some(TieredChange::LocalStart(_)) => false,
-            None => entry.kind == EntryKind::LogStart && entry.payload_offset() >= Some(start),
+            Some(TieredChange::LocalStart(_) | TieredChange::Clear(_)) => false,
+            None => {
+                entry.kind == EntryKind::LogStart
+                    && entry.payload_offset().is_some_and(|offset| offset.0.saturating_abs() >= start.0)
+            }
         };
         // Segments that tiered storage replaces take their entries with them. A replica whose start is uncertain keeps them.
         partition.local_start() > start || self.applied_entries(partition).any(explains)
+    }
+
+    /// Lets a leader that is a suspect record its log start, once no other replica can have older records.
+    fn record_agreed_log_start(&mut self, group: RaftGroupId) {
+        let Some(partition) =
+            self.suspect(group).filter(|one| !one.trimming && self.leader_term(group).is_ok())
+        else {
+            return;
+        };
+        let start = partition.log_start;
+        let agrees = |(_, offsets): &(Replica, Option<(KafkaOffset, _)>)| {
+            offsets.is_some_and(|other| other.0 >= start)
+        };
+        if self.other_replicas(partition).iter().all(agrees)
+            && let Some(partition) = self.partitions.get_mut(&group)
+        {
+            partition.trimming = true;
+            self.propose_log_start_without_waiter(group, KafkaOffset(-start.0));
+        }
+    }
+
+    /// Called when the end of tiered storage has moved a replica's log start to its first segment. That is not the same on
+    /// all replicas if one of them was repaired, so only the leader's counts.
+    pub(crate) fn on_object_list_cleared(&mut self, group: RaftGroupId) {
+        if self.leader_term(group).is_ok() {
+            self.keep_log_start_explained(group);
+        } else if let Some(partition) = self.partitions.get(&group) {
+            self.log_starts.check(partition);
+        }
     }
 
     /// Called when a replica's segments have been deleted. If the entry that explains the log start was at the end of the
@@ -170,7 +204,9 @@ impl ShardContext {
             return;
         };
         if self.nodes_up.contains(&node) && !self.has_protocol_version_below(node, RECOVERY_FROM) {
-            let (peer, start, end) = (state.peer, partition.log_start, partition.high_watermark);
+            // The high watermark may be far behind after a restart.
+            let end = self.driver.log_end_offset(group).unwrap_or(partition.high_watermark);
+            let (peer, start) = (state.peer, partition.log_start);
             let body = ReplicaMessage::Offsets { peer, start, end, is_request }.encode();
             self.send_to_node(node, PeerMessage::Repair { group, body });
         }
@@ -218,6 +254,7 @@ impl Replication {
         if is_request {
             context.send_offsets(sender.node, group, false);
         }
+        context.record_agreed_log_start(group);
         // The fullest may not be a voter, so any will do. If it is a suspect too, it passes leadership on.
         let fuller = context.fuller_replicas(group);
         match fuller.is_empty() {

@@ -165,7 +165,7 @@ impl Tiering {
         self.ownership_check.drive(context);
         for group in std::mem::take(&mut self.changed) {
             // Another owner may delete the objects, so they do not replace this cluster's segments.
-            if self.ownership_check.may_write() && !context.is_log_start_uncertain(group) {
+            if self.ownership_check.may_write() && !context.may_lack_records(group) {
                 self.verify(context, group);
             }
             self.run_leader_tasks(context, group);
@@ -218,7 +218,7 @@ impl Tiering {
         let generation = context.generation_of(group);
         // ORDER: a generation's marker must cover all objects of earlier generations, or a restore skips them.
         let may_store_marker = self.ownership_check.may_write()
-            && !context.is_log_start_uncertain(group)
+            && !context.may_lack_records(group)
             && !leader_state.uploads.has_upload_before_generation(generation)
             && leader_state.stored_log_start.catch_up(context, group, term);
         if may_store_marker && leader_state.marker.store_if_due(context, group, term, generation) {

@@ -35,6 +35,9 @@ const SOURCE_BROKER_LOGGER: i8 = 6;
 /// Number of resources after which the shard's other work gets a turn. A topic has about 50 configs.
 const RESOURCES_PER_STEP: usize = 32;
 
+/// Number of resources that one request may describe in addition to the cluster's topics. Any name is a group with configs.
+const OTHER_RESOURCES_MAX: usize = 10_000;
+
 /// This config is always reported as `false`, because an unclean election happens only on request.
 const UNCLEAN_ELECTION_CONFIG: &str = "unclean.leader.election.enable";
 
@@ -70,11 +73,21 @@ fn results(
             resource.configuration_keys.as_ref().map(|keys| keys.iter().map(|key| &**key).collect());
         seen.insert((resource.resource_type, &*resource.resource_name, keys))
     });
-    distinct.map(|resource| {
+    let (mut described_count, limit) = (0, snapshot.topics.len() + OTHER_RESOURCES_MAX);
+    distinct.map(move |resource| {
         let row = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
-        match describe(snapshot, request, resource) {
+        let described = match described_count < limit {
+            true => describe(snapshot, request, resource),
+            false => {
+                let message =
+                    format!("A request describes at most {limit} resources. Send the others separately.");
+                Err((ResponseError::InvalidRequest, message))
+            }
+        };
+        described_count += usize::from(described.is_ok());
+        match described {
             Ok(configs) => row.with_error_message(None).with_configs(configs),
             Err((code, message)) => {
                 row.with_error_code(code.code()).with_error_message(Some(StrBytes::from_string(message)))

@@ -20,6 +20,8 @@ use chronik_net::codec::{
     ErrorCode, MetadataBroker, MetadataHead, MetadataPartition, MetadataRequest, MetadataTopic,
     MetadataWriter, Request, RequestHeader, Response, StrBytes, tags,
 };
+use chronik_net::rt::event::oneshot;
+use chronik_net::rt::executor::yield_now;
 use chronik_wal::types::{NodeId, ShardId};
 use kafka_protocol::ResponseError;
 
@@ -42,6 +44,9 @@ pub(crate) const AUTO_CREATE_TIMEOUT_MS: u32 = 5_000;
 
 /// Timeout for changes whose request has no timeout field, such as config changes.
 pub(crate) const ALTER_TIMEOUT_MS: u32 = 30_000;
+
+/// Number of partitions in a Metadata response after which the shard's other work runs.
+const PARTITIONS_PER_STEP: usize = 1_024;
 
 /// Maximum time that DescribeQuorum waits for an active controller.
 const DESCRIBE_QUORUM_TIMEOUT_MS: u32 = 2_000;
@@ -372,6 +377,10 @@ async fn respond_with_metadata(
     };
     let unreachable_nodes =
         wait_for_live_leaders(context, |snapshot| query.leaders(snapshot, LEADERS_MAX)).await;
+    let (_until_written, end) = matches!(query.topics, TopicSelection::All).then(oneshot).unzip();
+    if let Some(previous_end) = end.and_then(|end| context.last_full_metadata.replace(Some(end))) {
+        previous_end.await;
+    }
     let mut response = metadata(&context.router.snapshot(), &query);
     if !response.to_create.is_empty() {
         let names = std::mem::take(&mut response.to_create);
@@ -380,11 +389,11 @@ async fn respond_with_metadata(
         response.creation_failed(&failed);
     }
     response.lost = unreachable_nodes;
-    write_metadata(header, &response)
+    write_metadata(header, &response).await
 }
 
 /// Encodes the response directly from the snapshot, so that each name is copied only once.
-fn write_metadata(header: &RequestHeader, response: &MetadataReply) -> Option<Response> {
+async fn write_metadata(header: &RequestHeader, response: &MetadataReply) -> Option<Response> {
     let brokers: Vec<MetadataBroker<'_>> = response
         .brokers()
         .map(|row| MetadataBroker { node_id: row.node_id, host: row.host, port: row.port, rack: row.rack })
@@ -398,7 +407,7 @@ fn write_metadata(header: &RequestHeader, response: &MetadataReply) -> Option<Re
         partition_count_hint: response.topics.iter().map(super::metadata::TopicRow::partition_count).sum(),
     };
     let code = |code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
-    let mut writer = MetadataWriter::new(header, &head);
+    let (mut writer, mut partition_count) = (MetadataWriter::new(header, &head), 0);
     for topic in &response.topics {
         writer.topic(&MetadataTopic {
             error: code(topic.error_code),
@@ -418,6 +427,10 @@ fn write_metadata(header: &RequestHeader, response: &MetadataReply) -> Option<Re
                 in_sync_replicas: &partition.in_sync,
                 offline_replicas: &partition.offline,
             });
+            partition_count += 1;
+            if partition_count % PARTITIONS_PER_STEP == 0 {
+                yield_now().await;
+            }
         }
     }
     let frame = writer.finish(response.cluster_authorized_operations, code(response.error_code));

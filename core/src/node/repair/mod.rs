@@ -11,8 +11,9 @@
 //! than that of any lost batch. Consumers that had read beyond the prefix then detect the truncation
 //! (KIP-320), instead of receiving different records at offsets that they have already seen.
 //!
-//! A repair writes new WALs and then switches to them atomically (`reshard::repair_wals`). It changes nothing else,
-//! so an interrupted repair has no effect and can be run again. The next start truncates excess data in the
+//! A repair writes new WALs and then switches to them atomically (`reshard::repair_wals`). Apart from the markers of
+//! `repaired.rs`, it changes nothing else, so an interrupted repair has no effect and can be run again.
+//! The next start truncates excess data in the
 //! partition files, as usual.
 //!
 //! The metadata log defines which topics exist and is never reconstructed by guessing. If it is corrupt, a
@@ -45,9 +46,10 @@ pub use self::report::{CorruptPartition, Report};
 use crate::config::cli::RepairArgs;
 use crate::metadata::balancer::PartitionKey;
 use crate::metadata::image;
+use crate::metadata::names::{CLUSTER_METADATA, SCHEMAS, SHARE_STATE, TRANSACTION_STATE};
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder, TopicView};
 use crate::metadata::state::MetadataState;
-use crate::node::completeness;
+use crate::node::{completeness, repaired};
 use crate::shard::controller::try_apply_batch;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
@@ -181,6 +183,8 @@ struct Repair<'a> {
     files: Vec<(PartitionIdentity, Salvaged)>,
     /// The corrupt partitions that only their other replicas can restore, and whether the corruption is in the WAL.
     corrupt_replicated_partitions: Vec<(String, bool)>,
+    /// The partitions whose loss the node announces at its next start.
+    shortened_internal_partitions: Vec<String>,
 }
 
 impl<'a> Repair<'a> {
@@ -208,6 +212,7 @@ impl<'a> Repair<'a> {
             repaired_groups: BTreeMap::new(),
             files: Vec::new(),
             corrupt_replicated_partitions: Vec::new(),
+            shortened_internal_partitions: Vec::new(),
         })
     }
 
@@ -424,6 +429,13 @@ impl<'a> Repair<'a> {
             };
             (prefix.state.hard, prefix.state.configuration_index) = raft_state;
         }
+        // The oldest records of a replicated partition may be copied back. Only share groups need to know that they can be lost.
+        let topic = &*partition_id.topic;
+        if topic == SHARE_STATE
+            || !has_replicas && [CLUSTER_METADATA, TRANSACTION_STATE, SCHEMAS].contains(&topic)
+        {
+            self.shortened_internal_partitions.push(partition_id.directory_name());
+        }
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
         let repaired = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
         self.repaired_groups.insert(partition_id.group, repaired);
@@ -452,6 +464,10 @@ impl<'a> Repair<'a> {
             {
                 corruption.reason.insert_str(0, report::NOT_REPAIRED);
             }
+        }
+        for partition in &self.shortened_internal_partitions {
+            repaired::mark(self.disk, data_dir, partition)
+                .map_err(WalError::io("marking a repair", data_dir))?;
         }
         // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
         for (partition_id, salvaged) in &self.files {

@@ -124,6 +124,13 @@ impl PeerNetwork {
         })
     }
 
+    /// Limits the bytes that each shard queues for each node, which keep their batches in memory. Call it before the
+    /// network is shared.
+    pub(crate) fn limit_queues(self: &mut Arc<Self>, bytes: usize) {
+        let config = &mut Arc::get_mut(self).expect("the network is not shared yet").config;
+        config.queue_bytes_max = config.queue_bytes_max.min(bytes);
+    }
+
     /// Sets the cluster id once it is durable. Later handshakes include it.
     pub fn set_cluster(&self, id: &str) {
         match ClusterId::new(id) {

@@ -40,8 +40,10 @@ fn corrupt_oldest_segment(cluster: &Cluster, node: i32) {
 /// Creates `t` with five records, each in a segment of its own.
 fn fill_segments(cluster: &mut Cluster, nodes: &[i32]) {
     cluster.create_on_nodes("t", &[nodes], &SMALL_SEGMENTS);
-    let value = "x".repeat(600_000);
-    (0..5).for_each(|_| drop(cluster.produce("t", 0, &[&value])));
+    // The command's producer is idempotent, so a leader change repeats no record.
+    let path = cluster.directory().join("record.txt");
+    fs::write(&path, "x".repeat(600_000)).unwrap();
+    (0..5).for_each(|_| _ = cluster.run_command(&format!("produce t --file {}", path.display())));
     cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
         nodes.iter().all(|node| cluster.data_dir(*node).join(format!("data/t-0/{:020}.log", 4)).exists())
     });
@@ -103,6 +105,24 @@ fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
     cluster.wipe(3);
     cluster.restart(3);
     cluster.wait_healthy(FORMATION_TIMEOUT);
+}
+
+#[test]
+fn a_paused_leader_that_reaches_no_controller_transfers_its_leadership() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("pause-without-controller");
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
+    cluster.run_command("cluster move-leader t 0 1");
+    [5, 4, 3].into_iter().for_each(|node| cluster.kill(node));
+    cluster.pause(1);
+    std::thread::sleep(Duration::from_secs(3));
+    cluster.resume(1);
+    cluster.wait("a record is accepted", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .connect(2)
+            .produce("t", 0, batch(&["a"]))
+            .is_ok_and(|produced| produced.error == ErrorCode::None)
+    });
 }
 
 #[test]

@@ -204,6 +204,120 @@ fn a_recovered_transaction_coordinator_gives_out_no_epoch_again() {
     }
 }
 
+#[test]
+fn a_repaired_transaction_coordinator_gives_out_no_epoch_again() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_with_coordinator("repaired-epochs", &[3]);
+    let segment = cluster.data_dir(3).join(format!("data/__transaction_state-0/{:020}.log", 0));
+    let mut lengths = Vec::new();
+    let producers = [(); 2].map(|()| {
+        let producer = start_producer(&mut cluster);
+        let length = || fs::metadata(&segment).map_or(0, |file| file.len());
+        cluster.wait("the epoch is in the file", FORMATION_TIMEOUT, |_| length() > lengths.iter().sum());
+        lengths.push(length());
+        producer
+    });
+    // The WAL no longer has the entries after a restart.
+    cluster.stop(3);
+    cluster.restart(3);
+    cluster.stop(3);
+    fs::File::options().write(true).open(&segment).unwrap().set_len(lengths[0]).unwrap();
+    repair_log(&cluster, 3);
+    cluster.restart(3);
+    let next = start_producer(&mut cluster);
+    assert!(producers.iter().all(|earlier| earlier.0 != next.0), "{next:?} follows {producers:?}");
+    cluster.stop(3);
+    cluster.restart(3);
+    assert_eq!(start_producer(&mut cluster), (next.0, next.1 + 1), "the loss is announced once");
+}
+
+#[test]
+fn a_node_that_is_recovered_alone_leads_a_partition_that_was_recovered_elsewhere() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("recovered-twice");
+    cluster.create_on_nodes("t", &[&[2, 3, 4, 5]], &[]);
+    cluster.fill("t", 0, 5, 10);
+    cluster.run_command("cluster move-leader t 0 3");
+    // Node 2 stays behind, as a survivor with its old term or as a new replica.
+    cluster.stop(2);
+    cluster.fill("t", 0, 5, 10);
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.restart(2);
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    [3, 2, 1].into_iter().for_each(|node| cluster.kill(node));
+    let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
+    program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(2)));
+    cluster.restart(2);
+    assert_eq!(cluster.leader("t", 0), 2);
+}
+
+#[test]
+fn a_recovered_transaction_coordinator_commits_no_transaction_that_it_may_not_know_whole() {
+    let _machine = lock::machine_shared();
+    // The surviving copy has the previous transaction of the same epoch, or only the first partition of this one.
+    for (transaction_version, is_first_committed) in [(1, true), (2, false)] {
+        let mut cluster = start_with_coordinator("recovered-commit", &[3, 4, 5]);
+        for topic in ["t", "u"] {
+            cluster.create_on_nodes(topic, &[&[1]], &[]);
+        }
+        let start = |cluster: &mut Cluster| {
+            let (producer_id, epoch) = start_producer(cluster);
+            let (transactional_id, sequences) = ("mover".to_owned(), HashMap::new());
+            let connection = cluster.connect(1);
+            TransactionalProducer {
+                connection,
+                transactional_id,
+                producer_id,
+                epoch,
+                transaction_version,
+                sequences,
+            }
+        };
+        let produce = |cluster: &mut Cluster, producer: &mut TransactionalProducer, topic| {
+            cluster.wait("the record is accepted", FORMATION_TIMEOUT, |cluster| {
+                if transaction_version == 1 {
+                    for node in cluster.running_ids() {
+                        producer.connection = cluster.connect(node);
+                        producer.add_partition(topic);
+                    }
+                }
+                producer.connection = cluster.connect(1);
+                producer.produce(topic, "a") == 0
+            });
+        };
+        let commit = |cluster: &mut Cluster, producer: &mut TransactionalProducer| {
+            let mut error = 0;
+            cluster.wait("a coordinator responds", FORMATION_TIMEOUT, |cluster| {
+                cluster.running_ids().into_iter().any(|node| {
+                    producer.connection = cluster.connect(node);
+                    error = producer.end_transaction(true);
+                    [0, ErrorCode::ProducerFenced.code(), ErrorCode::InvalidProducerEpoch.code()]
+                        .contains(&error)
+                })
+            });
+            error
+        };
+        let mut producer = start(&mut cluster);
+        produce(&mut cluster, &mut producer, "t");
+        if is_first_committed {
+            assert_eq!(commit(&mut cluster, &mut producer), 0);
+        }
+        cluster.run_command("cluster move-leader __transaction_state 0 3");
+        cluster.stop(3);
+        produce(&mut cluster, &mut producer, "u");
+        recover_on_node_3(&mut cluster, "__transaction_state");
+        assert_ne!(commit(&mut cluster, &mut producer), 0, "version {transaction_version}");
+        let mut successor = start(&mut cluster);
+        produce(&mut cluster, &mut successor, "t");
+        assert_eq!(commit(&mut cluster, &mut successor), 0);
+    }
+}
+
 /// Loses nodes 4 and 5, and recovers one partition from node 3, which has been stopped for a while.
 fn recover_on_node_3(cluster: &mut Cluster, topic: &str) {
     [4, 5].into_iter().for_each(|node| cluster.kill(node));
@@ -216,6 +330,11 @@ fn recover_on_node_3(cluster: &mut Cluster, topic: &str) {
 
 #[test]
 fn the_next_transaction_does_not_commit_records_whose_abort_marker_was_lost() {
+    [true, false].into_iter().for_each(lose_an_abort_marker);
+}
+
+/// The next transaction writes its record after the recovery, or before it and so only to the lost replicas.
+fn lose_an_abort_marker(writes_after_recovery: bool) {
     let _machine = lock::machine_shared();
     let mut cluster = start_with_coordinator("lost-marker", &[1, 2, 3]);
     cluster.run_command("cluster move-leader __transaction_state 0 1");
@@ -244,13 +363,18 @@ fn the_next_transaction_does_not_commit_records_whose_abort_marker_was_lost() {
     assert_eq!(producer.end_transaction(false), 0);
     // A new producer starts only once the marker is written.
     (producer.producer_id, producer.epoch) = start_producer(&mut cluster);
+    if !writes_after_recovery {
+        produce(&mut cluster, &mut producer, "lost");
+    }
     recover_on_node_3(&mut cluster, "t");
-    produce(&mut cluster, &mut producer, "committed");
+    if writes_after_recovery {
+        produce(&mut cluster, &mut producer, "committed");
+    }
     assert_eq!(producer.end_transaction(true), 0);
     start_producer(&mut cluster);
     cluster.run_command("cluster move-leader t 0 3");
     let (stable_offset, _, aborted) = fetch(&mut cluster.connect(3), "t", 0, 0);
-    assert_eq!((stable_offset, aborted), (4, vec![0]), "each of the two records has its own marker");
+    assert_eq!((stable_offset, aborted), (if writes_after_recovery { 4 } else { 2 }, vec![0]));
 }
 
 #[test]

@@ -24,6 +24,13 @@ fn repair_nodes_1_and_2(cluster: &mut Cluster) {
 fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
     let _machine = lock::machine_shared();
     let mut cluster = start_repaired("refill");
+    cluster.wait("a fetch succeeds", FORMATION_TIMEOUT, |cluster| {
+        [1, 2].into_iter().any(|node| {
+            let fetched = cluster.connect(node).fetch("t", 0, 4, 0).unwrap();
+            assert!(fetched.log_start_offset < 0, "a mirror would delete the first record");
+            fetched.error == ErrorCode::None
+        })
+    });
     cluster.restart(3);
     cluster.run_command("cluster drain 3 --timeout 60");
     cluster.wait_healthy(FORMATION_TIMEOUT);
@@ -34,17 +41,94 @@ fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
 }
 
 #[test]
+fn replicas_that_have_agreed_on_their_log_start_do_not_wait_for_each_other_again() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_repaired("agreed-start");
+    fs::remove_file(oldest_segment(&cluster, 3)).unwrap();
+    repair_log(&cluster, 3);
+    cluster.restart(3);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 4);
+    cluster.produce("t", 0, &["last"]);
+    [3, 2, 1].into_iter().for_each(|node| _ = cluster.stop(node));
+    [1, 2].into_iter().for_each(|node| cluster.spawn(node));
+    [1, 2].into_iter().for_each(|node| _ = cluster.wait_responding(node, FORMATION_TIMEOUT));
+    assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn an_empty_directory_waits_while_its_disk_may_have_the_only_intact_segment() {
+    let _machine = lock::machine_shared();
+    for is_disk_lost in [false, true] {
+        let mut cluster = start("only-intact-segment");
+        ["reading a segment failed", "its data directory is empty", "cannot be repaired"]
+            .into_iter()
+            .for_each(|message| cluster.allow_in_log(message));
+        fill_segments(&mut cluster, &[1, 2, 3]);
+        (1..=3).for_each(|node| _ = cluster.stop(node));
+        for node in [1, 2] {
+            let path = cluster.data_dir(node).join(format!("data/t-0/{:020}.log", 2));
+            fs::File::options().write(true).open(path).unwrap().write_all_at(b"y", 300_000).unwrap();
+            cluster.spawn(node);
+        }
+        cluster.wait("both replicas know of the corruption", FORMATION_TIMEOUT, |cluster| {
+            _ = cluster.try_command("topic scrub t");
+            [1, 2].into_iter().all(|node| cluster.log(node).contains("reading a segment failed"))
+        });
+        let unmounted = cluster.directory().join("disk3");
+        fs::rename(cluster.data_dir(3), &unmounted).unwrap();
+        cluster.spawn(3);
+        wait_for_problem(&mut cluster, "waits with an empty data directory");
+        if is_disk_lost {
+            cluster.wait("the copy of node 3 is given up", FORMATION_TIMEOUT, |cluster| {
+                let command = "cluster recover-partitions --dead-nodes 3 --accept-loss";
+                cluster.try_command(command).1.contains("in a corrupt segment")
+            });
+            cluster.wait("node 3 has joined", FORMATION_TIMEOUT, |cluster| {
+                cluster.log(3).matches(" ready").count() > 1
+            });
+            let leader = cluster.leader("t", 0);
+            delete_records(&mut cluster.connect(leader), "t", 3);
+        } else {
+            cluster.stop(3);
+            cluster.wipe(3);
+            fs::rename(&unmounted, cluster.data_dir(3)).unwrap();
+            cluster.spawn(3);
+        }
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        assert_eq!(cluster.readable("t"), if is_disk_lost { 2 } else { 5 });
+    }
+}
+
+#[test]
 fn an_object_store_does_not_hide_that_replicas_were_repaired() {
     let _machine = lock::machine_shared();
-    for config in [("cleanup.policy", "compact"), ("remote.storage.enable", "true")] {
+    let tiered = ("remote.storage.enable", "true");
+    for (config, later) in [
+        (("cleanup.policy", "compact"), None),
+        (tiered, None),
+        (("cleanup.policy", "compact"), Some("cleanup.policy=delete")),
+    ] {
         let (bucket, mut options) = (paths::scratch("repaired-bucket"), Options::five_nodes());
         options.settings.push(format!("store.url = {:?}", bucket.path()));
+        options.settings.extend(later.map(|_| "store.upload_interval_ms = 300".to_owned()));
         let mut cluster = Cluster::start_with("repaired-with-a-store", options);
         cluster.create_on_nodes("t", &[&[1, 2, 3]], &[config, SMALL_SEGMENTS[0]]);
         let path = cluster.directory().join("record.txt");
         for key in 0..5 {
             fs::write(&path, format!("{key}:{}\n", "x".repeat(600_000))).unwrap();
             cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
+        }
+        if let Some(change) = later {
+            cluster.wait("an object is uploaded", FORMATION_TIMEOUT, |_| {
+                !objects_below(bucket.path()).is_empty()
+            });
+            let entries = cluster.data_dir(1).join(format!("data/t-0/{:020}.raft", 4));
+            let length = || fs::metadata(&entries).map_or(0, |file| file.len());
+            cluster.wait("the last segment exists", FORMATION_TIMEOUT, |_| length() > 0);
+            let before = length();
+            cluster.run_command(&format!("topic alter t --config {change}"));
+            cluster.wait("an entry has cleared the object list", FORMATION_TIMEOUT, |_| length() > before);
         }
         repair_nodes_1_and_2(&mut cluster);
         cluster.restart(3);

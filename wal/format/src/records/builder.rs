@@ -193,21 +193,41 @@ impl BatchBuilder {
 /// Builds a batch from a header and its records, which are in `uncompressed` after the space reserved for the
 /// header. Compresses the records, and sets the codec, length and CRC.
 pub(super) fn finish_batch(
-    mut header: BatchHeader,
+    header: BatchHeader,
     codec: Compression,
     levels: &CompressionLevels,
     uncompressed: BytesMut,
 ) -> Result<BytesMut, BatchError> {
-    let mut batch = match codec {
-        Compression::None => uncompressed,
-        codec => {
-            let mut batch = BytesMut::with_capacity(HEADER_BYTES + uncompressed.len() / 2);
-            batch.put_bytes(0, HEADER_BYTES);
-            compress_into(codec, levels, &uncompressed[HEADER_BYTES..], &mut batch)?;
-            // Copied, because the batch may stay in a tail, which counts only its length.
-            if batch.capacity() - batch.len() > batch.len() / 8 { BytesMut::from(&batch[..]) } else { batch }
-        }
-    };
+    match codec {
+        Compression::None => put_header(header, codec, uncompressed),
+        codec => batch_of_body(header, codec, levels, &uncompressed[HEADER_BYTES..]),
+    }
+}
+
+/// Like [`finish_batch`], for records that have no space for a header before them.
+pub(super) fn batch_of_body(
+    header: BatchHeader,
+    codec: Compression,
+    levels: &CompressionLevels,
+    body: &[u8],
+) -> Result<BytesMut, BatchError> {
+    let is_compressed = codec != Compression::None;
+    let mut batch = BytesMut::with_capacity(HEADER_BYTES + (body.len() >> u8::from(is_compressed)));
+    batch.put_bytes(0, HEADER_BYTES);
+    match is_compressed {
+        true => compress_into(codec, levels, body, &mut batch)?,
+        false => batch.put_slice(body),
+    }
+    // Copied, because the batch may stay in a tail, which counts only its length.
+    let has_slack = batch.capacity() - batch.len() > batch.len() / 8;
+    put_header(header, codec, if has_slack { BytesMut::from(&batch[..]) } else { batch })
+}
+
+fn put_header(
+    mut header: BatchHeader,
+    codec: Compression,
+    mut batch: BytesMut,
+) -> Result<BytesMut, BatchError> {
     let Ok(length) = i32::try_from(batch.len() - LENGTH_PREFIX_BYTES) else {
         return Err(BatchError::TooLarge { size: batch.len(), limit: i32::MAX as usize });
     };

@@ -1,9 +1,9 @@
 //! Recompresses a batch for a topic whose `compression.type` differs from the producer's codec.
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use zerocopy::FromBytes;
 
-use super::{Records, builder::finish_batch};
+use super::{Records, builder::batch_of_body};
 use crate::batch::{BatchError, BatchHeader, COMPRESSION_MASK, HEADER_BYTES, TimestampType};
 use crate::compress::{Compression, CompressionLevels, DecompressCaps};
 
@@ -34,8 +34,5 @@ pub fn recompress(
     if info.timestamp_type() == TimestampType::CreateTime {
         header.max_timestamp.set(max_timestamp);
     }
-    let mut uncompressed = BytesMut::with_capacity(HEADER_BYTES + records.body().len());
-    uncompressed.put_bytes(0, HEADER_BYTES);
-    uncompressed.put_slice(records.body());
-    finish_batch(header, target, levels, uncompressed)
+    batch_of_body(header, target, levels, records.body())
 }

@@ -260,7 +260,16 @@ impl GroupCoordinator {
         if !response.is_final() && response.operation != Operation::End {
             return self.timers.schedule(timer, self.deadline_in(RETRY_BACKOFF_MS));
         }
-        self.modern.share_requests.in_flight.remove(&response.number);
+        // A state that has outlived its group may have this very epoch, so that the reset was taken for a retry. The
+        // client's next attempt has a higher one.
+        let sent =
+            self.modern.share_requests.in_flight.remove(&response.number).map(|request| request.message);
+        let is_ignored_reset = response.code() == ErrorCode::None
+            && sent.is_some_and(|sent| {
+                sent.operation == Operation::Reset && sent.state.start_offset != response.state.start_offset
+            });
+        let fenced = is_ignored_reset.then(|| response.reply(ErrorCode::FencedStateEpoch));
+        let response = fenced.as_ref().unwrap_or(response);
         self.timers.cancel(&timer);
         let ShareKey { group, topic_id, partition } = &response.key;
         match purpose {

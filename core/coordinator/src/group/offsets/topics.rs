@@ -41,9 +41,9 @@ pub trait Topics: Send + Sync {
     fn names(&self) -> Vec<&Name>;
     /// Returns the settings of a consumer, share or streams group.
     fn settings(&self, group: &str) -> Arc<Settings>;
-    /// Whether a recovery may have lost the latest epochs of a transactional producer. Internal.
+    /// Whether a recovery may have lost the latest epochs and transactions of a transactional producer. Internal.
     #[doc(hidden)]
-    fn may_have_lost_epochs(&self, _producer_id: i64) -> bool {
+    fn may_have_lost_state(&self, _transactional_id: &str, _producer_id: i64) -> bool {
         false
     }
 }

@@ -79,6 +79,33 @@ fn states_are_created_before_assignment_and_deleted_before_the_group() {
     assert!(harness.response_to(call).is_some() && harness.coordinator.live_records().count() == 0);
 }
 
+#[test]
+fn a_reset_that_the_state_of_an_earlier_group_has_ignored_is_not_reported_as_done() {
+    let mut harness = Harness::modern();
+    harness.set_topic("t", 1, 1);
+    for (stored_offset, error) in [(70, ErrorCode::CoordinatorNotAvailable), (5, ErrorCode::None)] {
+        let partitions = vec![NewStart { partition: 0, start_offset: 5 }];
+        let reset = AlterShareOffsets {
+            group_id: "g".into(),
+            topics: vec![NewStarts { topic_name: "t".into(), partitions }],
+        };
+        let call = harness.send(0, modern_request(ModernRequest::AlterShareGroupOffsets(reset)));
+        harness.advance(200);
+        for request in std::mem::take(&mut harness.share_requests) {
+            let mut response = request.reply(ErrorCode::None);
+            response.state.start_offset = stored_offset;
+            harness.coordinator.on_share_reply(&response, harness.now_ms, START_WALL_MS);
+        }
+        harness.drain();
+        let Some(GroupResponse::Modern(ModernResponse::AlterShareGroupOffsets(response))) =
+            harness.response_to(call)
+        else {
+            panic!("the reset has no response");
+        };
+        assert_eq!(response.fault.code, error.code());
+    }
+}
+
 /// The regular path is forced by repeating the subscribed topics in each heartbeat. The response to such a
 /// heartbeat always includes the assignment.
 #[test]

@@ -272,6 +272,14 @@ impl ClientRequests {
     ) -> Source {
         loop {
             let mut source = self.read_item(context, item, params, rack);
+            // A mirror would delete its copies of the records that only another replica has.
+            if context.may_lack_records(item.group) {
+                let (Source::Done(outcome)
+                | Source::Memory(outcome)
+                | Source::Files { outcome, .. }
+                | Source::Remote(outcome, _)) = &mut source;
+                outcome.log_start_offset = KafkaOffset(-1);
+            }
             let skipped_to = match &mut source {
                 Source::Memory(outcome) => remove_empty_batches(&mut outcome.records, item.offset),
                 Source::Remote(outcome, below) => read_remote(context, item, params, *below, outcome),

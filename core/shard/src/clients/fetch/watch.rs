@@ -111,9 +111,12 @@ impl FetchWatch {
     /// Keeps a summary of a read, unless the partition was marked meanwhile.
     pub fn end_read(&mut self, item: FetchItem, outcome: &FetchOutcome) {
         let FetchOutcome { high_watermark, last_stable_offset, log_start_offset, .. } = *outcome;
-        // A follower that names the leader decides at each fetch whether it still serves the client.
-        let is_cacheable =
-            !outcome.must_complete_now() && outcome.leader.is_none() && item.offset <= high_watermark;
+        // A follower that names the leader decides at each fetch whether it still serves the client. No mark follows when an
+        // uncertain log start becomes known.
+        let is_cacheable = !outcome.must_complete_now()
+            && outcome.leader.is_none()
+            && item.offset <= high_watermark
+            && log_start_offset >= KafkaOffset(0);
         if let Some(state @ State::Reading) = self.partitions.get_mut(&item.group).filter(|_| is_cacheable) {
             *state = State::Known(Summary {
                 item,
@@ -146,7 +149,13 @@ mod tests {
 
     fn outcome() -> FetchOutcome {
         let (high_watermark, last_stable_offset) = (KafkaOffset(9), KafkaOffset(5));
-        FetchOutcome { high_watermark, last_stable_offset, ..FetchOutcome::rejected(ErrorCode::None) }
+        let log_start_offset = KafkaOffset(0);
+        FetchOutcome {
+            high_watermark,
+            last_stable_offset,
+            log_start_offset,
+            ..FetchOutcome::rejected(ErrorCode::None)
+        }
     }
 
     #[test]

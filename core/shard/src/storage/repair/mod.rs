@@ -99,7 +99,7 @@ impl Repairs {
             .map(|(_, segment)| segment)
     }
 
-    pub(super) fn has_corrupt_segment(&self, group: RaftGroupId) -> bool {
+    pub(crate) fn has_corrupt_segment(&self, group: RaftGroupId) -> bool {
         self.segments_of(group).next().is_some()
     }
 

@@ -136,23 +136,31 @@ impl Recovery<'_> {
         apply(&mut state, &skip);
         let set_aside = ReplacedReplicaDir::list(self.repair.disk, &self.repair.store);
         for topic in snapshot.topics.values() {
-            state.announce_loss(&topic.name).iter().for_each(|command| apply(&mut state, command));
             for (partition, index) in topic.partitions.iter().zip(0..) {
+                state.announce_loss(&topic.name, index).iter().for_each(|command| apply(&mut state, command));
                 let (group, key) = (partition.group, PartitionKey(topic.id, index));
                 state.end_recovery(key).iter().for_each(|command| apply(&mut state, command));
                 let partition_id = partition_identity(topic, index, group);
                 let assigned = partition.replica_on(node).filter(|one| !snapshot.is_lost(*one));
                 let survivor = snapshot.surviving_peer(key).map(|peer| Replica { node, peer });
-                let Some(local_replica) = assigned.or(survivor) else {
+                let local = assigned.or(survivor);
+                let shard = shard_of(group, self.identity.shards);
+                let prefix =
+                    local.map(|one| self.repair.partition_prefix(shard, topic, &partition_id, one.peer));
+                let prefix = prefix.transpose()?.flatten();
+                let last = prefix.as_ref().map_or(RaftIndex(0), |prefix| prefix.last_index);
+                // The metadata ignores a leader whose term is not above this one.
+                let recorded_term =
+                    partition.leader.map_or(0, |leader| u64::from(leader.epoch.0.unsigned_abs()));
+                if local.is_none() {
                     self.summary.elsewhere.push(partition_id.directory_name());
                     if topic.is_internal() {
-                        let known = partition.leader.map_or(0, |leader| leader.epoch.0.unsigned_abs());
-                        let term = Term(u64::from(known) + BLIND_TERM_INCREASE);
+                        let term = Term(recorded_term + BLIND_TERM_INCREASE);
                         let commands = state.begin_recovery(key, (node, None), term, vec![node], Vec::new());
                         commands.iter().for_each(|command| apply(&mut state, command));
                     }
                     continue;
-                };
+                }
                 for files in set_aside.iter().filter(|files| files.group == group) {
                     let reason = format!(
                         "it was being rebuilt; its earlier files stay in {}, where `log dump --records` reads them",
@@ -161,16 +169,20 @@ impl Recovery<'_> {
                     self.summary.damaged.push((partition_id.directory_name(), reason));
                 }
                 let new_replica = Replica { node, peer: state.next_ids().1 };
-                let prefix = self.repair.partition_prefix(
-                    shard_of(group, self.identity.shards),
-                    topic,
-                    &partition_id,
-                    local_replica.peer,
-                )?;
-                let last = prefix.as_ref().map_or(RaftIndex(0), |prefix| prefix.last_index);
                 assign_sole_replica(&mut state, topic.id, index, (new_replica, last));
                 self.summary.kept += 1;
-                if let Some(prefix) = prefix {
+                if last == RaftIndex(0) && local.is_some_and(|one| partition.adding.contains(&one)) {
+                    let reason =
+                        "its replica on this node was new and had no records yet, so it starts empty";
+                    self.summary.damaged.push((partition_id.directory_name(), reason.to_owned()));
+                }
+                if prefix.is_none() && recorded_term > 0 {
+                    let term = Term(recorded_term + BLIND_TERM_INCREASE);
+                    let commands = state.begin_recovery(key, (node, None), term, vec![node], Vec::new());
+                    commands.iter().for_each(|command| apply(&mut state, command));
+                }
+                if let Some(mut prefix) = prefix {
+                    prefix.highest_term = prefix.highest_term.max(Term(recorded_term));
                     self.continue_as_sole_voter(partition_id, prefix, new_replica.peer);
                 }
             }
