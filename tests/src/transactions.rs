@@ -21,6 +21,7 @@ use kafka_protocol::messages::{
 };
 
 use crate::broker::Broker;
+use crate::cluster::{Cluster, FORMATION_TIMEOUT};
 use crate::process::eventually;
 use crate::records::transactional_batch;
 use crate::topics::str_bytes;
@@ -219,4 +220,23 @@ pub fn committed_offset(
         connection.request(ApiKey::OffsetFetch, 8, &request).expect("a response");
     let found = &response.groups[0].topics[0].partitions[0];
     (found.error_code, found.committed_offset)
+}
+
+impl Cluster {
+    /// Starts a transactional producer, and returns its id and epoch.
+    pub fn start_transactional_producer(&mut self, id: &str) -> (i64, i16) {
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(str_bytes(id).into()))
+            .with_transaction_timeout_ms(60_000);
+        let mut producer = None;
+        self.wait("a coordinator responds", FORMATION_TIMEOUT, |cluster| {
+            producer = cluster.running_ids().into_iter().find_map(|node| {
+                let response: InitProducerIdResponse =
+                    cluster.connect(node).request(ApiKey::InitProducerId, 4, &request).ok()?;
+                (response.error_code == 0).then_some((response.producer_id.0, response.producer_epoch))
+            });
+            producer.is_some()
+        });
+        producer.unwrap()
+    }
 }

@@ -81,10 +81,15 @@ impl Shard {
         if !is_current {
             // A replica that was not paused can accept records without a controller.
             let context = &mut self.context;
-            let is_led =
-                |group: &RaftGroupId| *group != RaftGroupId::METADATA && context.leader_term(*group).is_ok();
-            for group in Vec::from_iter(context.partitions.keys().copied().filter(is_led)) {
-                self.replication.transfer_from_corrupt(context, group, |_| true);
+            for group in Vec::from_iter(context.partitions.keys().copied()) {
+                let Some(term) = context.leader_term(group).ok().filter(|_| group != RaftGroupId::METADATA)
+                else {
+                    continue;
+                };
+                // The target changes with the term, because other replicas may have been paused too.
+                let candidates = self.replication.eligible_transferees(context, group);
+                let target = candidates.get(term.0 as usize % candidates.len().max(1)).map(|(node, _)| *node);
+                self.replication.transfer_from_corrupt(context, group, |node| Some(node) == target);
             }
         }
     }

@@ -2,15 +2,27 @@
 //!
 //! To regenerate an archive, set `CHRONIK_SERVER` to a build of its commit and run its `on_demand_` test.
 
+use std::fs;
+use std::process::Command;
+
+use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::topics::delete_records;
-use chronik_tests::{lock, stored};
+use chronik_tests::transactions::find_coordinator;
+use chronik_tests::{lock, program, stored};
 
 /// The last release whose metadata has no marks of data directories.
 const RELEASE_COMMIT: &str = "1a1d0114";
 
 /// A version that stores the marks of data directories and recoveries.
 const MARKS_COMMIT: &str = "7511234";
+
+/// A version that stores an agreed log start, and the mark of a transaction coordinator that has lost records.
+const REPAIRS_COMMIT: &str = "REPAIRSID";
+
+fn repair_options() -> Options {
+    options().kafka("transaction.state.log.num.partitions", "1")
+}
 
 fn options() -> Options {
     Options::default().shards(&[1, 2, 1]).kafka("log.retention.ms", "-1")
@@ -54,6 +66,52 @@ fn on_demand_writes_the_marks() {
             .contains("recovered 2")
     });
     stored::save_cluster_fixture(MARKS_COMMIT, cluster);
+}
+
+/// Starts a transactional producer, and returns its id.
+fn start_producer(cluster: &mut Cluster) -> i64 {
+    find_coordinator(&mut cluster.connect(1), 1, "stored");
+    cluster.start_transactional_producer("stored").0
+}
+
+#[test]
+#[ignore = "regenerates the fixture"]
+fn on_demand_writes_the_repairs() {
+    let mut cluster = Cluster::start_with("repaired-cluster", repair_options());
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[("segment.bytes", "1048576")]);
+    (0..3).for_each(|_| drop(cluster.produce("t", 0, &[&"x".repeat(600_000)])));
+    assert_eq!(start_producer(&mut cluster), 0);
+    let segment =
+        |cluster: &Cluster, node, offset| cluster.data_dir(node).join(format!("data/t-0/{offset:020}.log"));
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
+        (1..=3).all(|node| segment(cluster, node, 2).exists())
+    });
+    (1..=3).for_each(|node| _ = cluster.stop(node));
+    for node in 1..=3 {
+        fs::remove_file(segment(&cluster, node, 0)).unwrap();
+        let arguments = ["log", "repair", "--accept-loss", "--data-dir"];
+        program::run("log repair", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(node)));
+    }
+    // The start turns this marker into a mark in the metadata.
+    fs::write(cluster.data_dir(1).join("repaired.__transaction_state-0"), "").unwrap();
+    cluster.start_all();
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.produce("t", 0, &["last"]);
+    cluster.wait_in_sync("t", FORMATION_TIMEOUT);
+    stored::save_cluster_fixture(REPAIRS_COMMIT, cluster);
+}
+
+#[test]
+fn a_stored_cluster_remembers_its_repairs() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::prepare("stored-repairs", repair_options());
+    let _ = stored::unpack(REPAIRS_COMMIT, cluster.directory());
+    cluster.start_all();
+    assert_ne!(start_producer(&mut cluster), 0, "the coordinator may have lost epochs");
+    (1..=3).for_each(|node| _ = cluster.stop(node));
+    [1, 2].into_iter().for_each(|node| cluster.spawn(node));
+    [1, 2].into_iter().for_each(|node| _ = cluster.wait_responding(node, FORMATION_TIMEOUT));
+    assert_eq!(cluster.readable("t"), 3, "the replicas have agreed on their log start");
 }
 
 #[test]

@@ -153,6 +153,33 @@ fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
+fn a_restored_compacted_partition_is_recovered_although_its_objects_are_gone() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("restored-and-lost");
+    let bucket = directory.path().join("bucket");
+    let cluster = Cluster::start_with("restored-and-lost", options(bucket.to_str().unwrap()));
+    let mut fixture = Fixture { cluster, bucket: bucket.clone(), events: Default::default() };
+    fixture.cluster.create_on_nodes("table", &[&[3]], &COMPACTED);
+    fixture.set_key("old", Some("value"));
+    eventually("the record is backed up", TIMEOUT, || !objects_below(&bucket).is_empty());
+    fixture.lose_all_disks();
+    fixture.cluster.run_command(&format!("cluster restore --from {}", bucket.display()));
+    assert_eq!(fixture.table().len(), 1);
+
+    let cluster = &mut fixture.cluster;
+    cluster.allow_in_log("object store");
+    objects_below(&bucket).into_iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
+    let node = cluster.leader("table", 0);
+    cluster.kill(node);
+    let command = format!("cluster recover-partitions --dead-nodes {node} --accept-loss --discard-objects");
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command(&command).1.contains("recovered 1")
+    });
+    fixture.set_key("new", Some("value"));
+    assert_eq!(Vec::from_iter(fixture.table().into_keys()), ["new"]);
+}
+
+#[test]
 fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered-restore");

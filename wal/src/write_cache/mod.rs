@@ -68,6 +68,10 @@ pub(crate) struct WriteCache {
 
 impl WriteCache {
     pub(crate) fn add(&mut self, group: RaftGroupId, peer: PeerId) {
+        // A recovery gives a replica a new id, and a restart restores only the batches of the current one.
+        if self.groups.get(&group).is_some_and(|cached_group| cached_group.peer != peer) {
+            self.remove(group);
+        }
         self.groups.entry(group).or_insert(CachedGroup { peer, ..CachedGroup::default() });
     }
 

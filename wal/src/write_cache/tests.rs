@@ -179,6 +179,17 @@ fn batches_of_an_older_term_or_another_replica_are_not_replayed() {
 }
 
 #[test]
+fn kill_keeps_the_cached_batches_of_a_replica_that_has_a_new_peer_id() {
+    let mut rig = Rig::new(4);
+    rig.put_state(PeerId(6), 2);
+    rig.wal.set_cached(GROUP, PeerId(6), true);
+    rig.put_entry(2, 2, 10);
+    rig.sync();
+    assert_eq!(rig.put_entry(3, 2, 10), 3);
+    assert_eq!(recover_log(&rig.disk.crash(CrashPolicy::All)).len(), 3);
+}
+
+#[test]
 fn corrupt_batch_is_ignored_and_corrupt_header_is_reported() {
     let mut rig = Rig::new(5);
     rig.put_entry(2, 1, 10);

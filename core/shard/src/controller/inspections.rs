@@ -73,6 +73,12 @@ impl Inspection {
     }
 }
 
+/// Returns the reply with these results. An older controller ignores the request, and replies without the tag.
+fn recovery_reply(json: Vec<u8>) -> ControllerReply {
+    let response = UpdateFeaturesResponse::default().with_error_message(None);
+    ControllerReply::UpdateFeatures(response.with_unknown_tagged_field(tags::RECOVERY, json.into()))
+}
+
 impl ControllerHost {
     /// Returns the nodes that are up with their registered data directories.
     pub(super) fn live_nodes(&self, context: &ShardContext) -> BTreeSet<NodeId> {
@@ -99,7 +105,12 @@ impl ControllerHost {
         let live_nodes = self.live_nodes(context);
         let Some(controller) = &mut self.controller else { return };
         if let Some(plan) = controller.plan_repair_announcement(json, id) {
-            return self.submit_plan(context, requester, plan.map(|()| tagged_reply(Ok(()))), timeout_ms);
+            return self.submit_plan(
+                context,
+                requester,
+                plan.map(|()| recovery_reply(b"[]".to_vec())),
+                timeout_ms,
+            );
         }
         let prepared =
             match live_nodes.iter().find(|node| context.has_protocol_version_below(**node, RECOVERY_FROM)) {
@@ -235,14 +246,7 @@ impl ControllerHost {
                 let snapshot = self.builder.current();
                 let plan =
                     controller.plan_recovery(&request, (&reports, &live_nodes), snapshot, (id, generation));
-                let response = UpdateFeaturesResponse::default().with_error_message(None);
-                let reply = |json: Vec<u8>| response.with_unknown_tagged_field(tags::RECOVERY, json.into());
-                self.submit_plan(
-                    context,
-                    requester,
-                    plan.map(reply).map(ControllerReply::UpdateFeatures),
-                    timeout_ms,
-                );
+                self.submit_plan(context, requester, plan.map(recovery_reply), timeout_ms);
             }
         }
     }

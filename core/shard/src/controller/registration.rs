@@ -3,6 +3,7 @@
 //!
 //! Shard 0 only. The node counts as registered only when its own metadata state contains the registration.
 
+use chronik_net_codec::tags;
 use chronik_wal::types::{NodeId, RaftGroupId};
 use kafka_protocol::ResponseError;
 
@@ -123,10 +124,21 @@ impl ControllerHost {
         let registration = &mut self.registration;
         let (initial_backoff_ms, max_backoff_ms) = BACKOFF_MS;
         registration.in_flight = false;
-        if matches!(reply, ControllerReply::UpdateFeatures(response) if response.error_code == 0) {
-            registration.repaired.clear();
-            return self.schedule_periodic_tasks(context, 0);
-        }
+        let reply = match reply {
+            ControllerReply::UpdateFeatures(response)
+                if response.unknown_tagged_fields.contains_key(&tags::RECOVERY)
+                    && response.error_code == 0 =>
+            {
+                registration.repaired.clear();
+                return self.schedule_periodic_tasks(context, 0);
+            }
+            ControllerReply::UpdateFeatures(response) if response.error_code == 0 => {
+                let reason = "`log repair` has shortened an internal topic, and the active controller runs an older version, \
+                              which cannot record that: upgrade it";
+                &ControllerReply::Refused(ResponseError::UnsupportedVersion, reason.to_owned())
+            }
+            other => other,
+        };
         registration.backoff_ms = match reply {
             ControllerReply::Done => initial_backoff_ms,
             _ => (registration.backoff_ms * 2).clamp(initial_backoff_ms, max_backoff_ms),

@@ -170,6 +170,9 @@ impl ShardContext {
         };
         self.record_store_failure(group, "read an object", &error);
         if error == StoreError::NotFound {
+            if self.partitions.get(&group).is_some_and(|partition| partition.is_being_restored()) {
+                self.remote.missing_backups.insert(group);
+            }
             return Err(true);
         }
         let (now_ms, failure_ms) =

@@ -139,6 +139,8 @@ pub(crate) struct Remote {
     pub(crate) ownership: deletions::Ownership,
     /// The log start that the store has recorded, for each partition that this shard leads.
     pub(crate) stored_log_starts: BTreeMap<RaftGroupId, KafkaOffset>,
+    /// The partitions that are being restored, and whose last load has found no object.
+    pub(crate) missing_backups: std::collections::BTreeSet<RaftGroupId>,
     /// Number of object ids that this shard has used.
     object_count: u64,
 }

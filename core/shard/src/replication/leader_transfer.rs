@@ -123,7 +123,7 @@ impl Replication {
     /// Returns the other replicas that could become leader: in-sync voters whose nodes are up and no
     /// more impaired than this one, most
     /// up-to-date first.
-    pub(super) fn eligible_transferees(
+    pub(crate) fn eligible_transferees(
         &self,
         context: &ShardContext,
         group: RaftGroupId,

@@ -209,6 +209,9 @@ impl Tiering {
             ..LeaderState::default()
         });
         if context.partitions[&group].is_being_restored() {
+            if let Some(id) = replay::skip_missing_backup(context, group, term) {
+                return leader_state.retention.on_object_lost(id);
+            }
             return replay::append_next_block(context, group, term);
         }
         leader_state.uploads.drive(context, group, &mut self.uploading_bytes);

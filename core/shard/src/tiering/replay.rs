@@ -6,12 +6,43 @@
 //! Invariant: clients get KAFKA_STORAGE_ERROR until all records are committed. They never see part of the
 //! keys, and nothing else takes an offset meanwhile.
 
+use bytes::Bytes;
+use chronik_core_metadata::membership::TERM_INCREASE;
 use chronik_raft::driver::Proposal;
 use chronik_wal::entry::EntryKind;
-use chronik_wal::tiered::{StoreError, batches_to_replay};
+use chronik_wal::tiered::{ObjectId, StoreError, batches_to_replay};
 use chronik_wal::types::{RaftGroupId, Term};
 
 use crate::context::ShardContext;
+
+/// Ends the restore of a recovered partition whose backup is gone, by covering the rest with empty batches. A new replica
+/// starts from the restored objects, however long ago they were deleted. Returns the newest of them.
+pub(super) fn skip_missing_backup(
+    context: &mut ShardContext,
+    group: RaftGroupId,
+    term: Term,
+) -> Option<ObjectId> {
+    if !context.remote.missing_backups.remove(&group) {
+        return None;
+    }
+    let partition = context.partitions.get(&group)?;
+    let (list, from) = (partition.objects()?, context.driver.log_end_offset(group)?);
+    let restored_term =
+        context.snapshot.store.restored.get(&partition.name.topic_id)?.origins.last()?.below_term;
+    // Only a recovery accepts that loss.
+    if term.0 < restored_term.0 + TERM_INCREASE {
+        return None;
+    }
+    let (last, batches) =
+        (list.last(), batches_to_replay(&[], from..list.replay_end(), &[], term.leader_epoch()).ok()?);
+    tracing::warn!(
+        topic = &*partition.name.topic,
+        partition = partition.name.index,
+        "the objects from which this recovered partition was once restored are gone; it continues without their records"
+    );
+    propose_all(context, group, batches);
+    Some(last)
+}
 
 /// Appends the next block, if it is loaded and there is memory for it. Each commit and each load causes the
 /// next call.
@@ -42,6 +73,10 @@ pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, 
             );
         }
     };
+    propose_all(context, group, batches);
+}
+
+fn propose_all(context: &mut ShardContext, group: RaftGroupId, batches: Vec<Bytes>) {
     for data in batches {
         let bytes = data.len() as u64;
         if context.driver.propose(group, Proposal { kind: EntryKind::Batch, data }).is_err() {

@@ -83,6 +83,8 @@ pub struct PeerNetwork {
     incarnation: Uuid,
     registry: Arc<Registry>,
     config: PeerConfig,
+    /// The size of a send queue from which it takes no more entries.
+    append_bytes_max: usize,
     /// The Raft addresses of the peers in the node file, including this node's own.
     configured_peers: BTreeMap<NodeId, Endpoint>,
     /// Whether a malformed frame has already been logged.
@@ -118,6 +120,7 @@ impl PeerNetwork {
             incarnation,
             registry,
             config,
+            append_bytes_max: usize::MAX,
             configured_peers: configured,
             is_malformed_logged: AtomicBool::new(false),
             pending_relays: relay::PendingRelays::default(),
@@ -127,8 +130,7 @@ impl PeerNetwork {
     /// Limits the bytes that each shard queues for each node, which keep their batches in memory. Call it before the
     /// network is shared.
     pub(crate) fn limit_queues(self: &mut Arc<Self>, bytes: usize) {
-        let config = &mut Arc::get_mut(self).expect("the network is not shared yet").config;
-        config.queue_bytes_max = config.queue_bytes_max.min(bytes);
+        Arc::get_mut(self).expect("the network is not shared yet").append_bytes_max = bytes;
     }
 
     /// Sets the cluster id once it is durable. Later handshakes include it.
@@ -272,6 +274,18 @@ impl Peers {
                 }
                 _ => None,
             };
+            // Only batches count against the lower limit, so that heartbeats pass a large one.
+            if let Some((group, to, kind)) = raft
+                && matches!(&message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
+                && self
+                    .network
+                    .as_ref()
+                    .is_some_and(|network| link.queued_frames_and_bytes().1 >= network.append_bytes_max)
+            {
+                unsent += 1;
+                self.router.push_inbound(Inbound::Event(Event::Unsent { group, to, kind }));
+                continue;
+            }
             wire::encode(message, shard_count, |frame| {
                 let Err(rejected) = link.try_send(frame) else { return };
                 unsent += 1;

@@ -11,14 +11,13 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use chronik_net::codec::messages::{InitProducerIdRequest, InitProducerIdResponse};
-use chronik_net::codec::{ApiKey, ErrorCode};
+use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::groups::{SHARE_RESET_EARLIEST, ShareTestMember, init_share_group};
 use chronik_tests::records::batch;
 use chronik_tests::store::{TIERED_TOPIC_CONFIGS, list_offset, objects_below, wait_until_remote};
-use chronik_tests::topics::{alter_group, delete_records, str_bytes};
+use chronik_tests::topics::{alter_group, delete_records};
 use chronik_tests::transactions::{TransactionalProducer, fetch, find_coordinator};
 use chronik_tests::{lock, paths, program};
 

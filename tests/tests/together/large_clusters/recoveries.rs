@@ -165,21 +165,8 @@ fn start_with_coordinator(name: &str, nodes: &[i32]) -> Cluster {
     cluster
 }
 
-/// Starts a transactional producer, and returns its id and epoch.
 fn start_producer(cluster: &mut Cluster) -> (i64, i16) {
-    let request = InitProducerIdRequest::default()
-        .with_transactional_id(Some(str_bytes("mover").into()))
-        .with_transaction_timeout_ms(60_000);
-    let mut producer = None;
-    cluster.wait("a coordinator responds", FORMATION_TIMEOUT, |cluster| {
-        producer = cluster.running_ids().into_iter().find_map(|node| {
-            let response: InitProducerIdResponse =
-                cluster.connect(node).request(ApiKey::InitProducerId, 4, &request).ok()?;
-            (response.error_code == 0).then_some((response.producer_id.0, response.producer_epoch))
-        });
-        producer.is_some()
-    });
-    producer.unwrap()
+    cluster.start_transactional_producer("mover")
 }
 
 #[test]
@@ -207,8 +194,11 @@ fn a_recovered_transaction_coordinator_gives_out_no_epoch_again() {
 #[test]
 fn a_repaired_transaction_coordinator_gives_out_no_epoch_again() {
     let _machine = lock::machine_shared();
-    let mut cluster = start_with_coordinator("repaired-epochs", &[3]);
-    let segment = cluster.data_dir(3).join(format!("data/__transaction_state-0/{:020}.log", 0));
+    let options =
+        Options { shards: vec![4], ..Options::default() }.kafka("transaction.state.log.num.partitions", "1");
+    let mut cluster = Cluster::start_with("repaired-epochs", options);
+    find_coordinator(&mut cluster.connect(1), 1, "mover");
+    let segment = cluster.data_dir(1).join(format!("data/__transaction_state-0/{:020}.log", 0));
     let mut lengths = Vec::new();
     let producers = [(); 2].map(|()| {
         let producer = start_producer(&mut cluster);
@@ -218,16 +208,16 @@ fn a_repaired_transaction_coordinator_gives_out_no_epoch_again() {
         producer
     });
     // The WAL no longer has the entries after a restart.
-    cluster.stop(3);
-    cluster.restart(3);
-    cluster.stop(3);
+    cluster.stop(1);
+    cluster.restart(1);
+    cluster.stop(1);
     fs::File::options().write(true).open(&segment).unwrap().set_len(lengths[0]).unwrap();
-    repair_log(&cluster, 3);
-    cluster.restart(3);
+    repair_log(&cluster, 1);
+    cluster.restart(1);
     let next = start_producer(&mut cluster);
     assert!(producers.iter().all(|earlier| earlier.0 != next.0), "{next:?} follows {producers:?}");
-    cluster.stop(3);
-    cluster.restart(3);
+    cluster.stop(1);
+    cluster.restart(1);
     assert_eq!(start_producer(&mut cluster), (next.0, next.1 + 1), "the loss is announced once");
 }
 
