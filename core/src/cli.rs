@@ -12,6 +12,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::commands::config::ConfigCommand;
 use crate::config::cli::{ClientArgs, ClusterArgs, LogCommand, StartArgs, StoreArgs};
 
+const WAIT: &str = "wait";
 const RECOVER_PARTITIONS: &str = "recover-partitions";
 
 /// A Kafka-compatible broker.
@@ -54,6 +55,8 @@ pub enum Invocation {
     Exported(Box<Cli>),
     /// `cluster recover-partitions`, with the connection flags and the timeout in seconds.
     RecoverPartitions(Box<(RecoverPartitionsArgs, ClientArgs, u64)>),
+    /// `cluster health --wait`.
+    WaitForHealth(Box<ClusterArgs>),
 }
 
 impl Invocation {
@@ -61,13 +64,12 @@ impl Invocation {
     #[must_use]
     pub fn command() -> clap::Command {
         let recover = RecoverPartitionsArgs::augment_args(clap::Command::new(RECOVER_PARTITIONS));
-        let order = Vec::from_iter(Cli::command().get_subcommands().map(|one| one.get_name().to_owned()));
-        // A changed subcommand moves to the end, so all are visited to keep their order.
-        order.iter().fold(Cli::command(), |server, name| {
-            server.mut_subcommand(
-                name,
-                |one| if name == "cluster" { one.subcommand(recover.clone()) } else { one },
-            )
+        let wait = clap::Arg::new(WAIT).long(WAIT).action(clap::ArgAction::SetTrue).help(
+            "Repeat the check until the cluster is healthy, for at most --timeout seconds, also while no node is reachable",
+        );
+        change_subcommand(Cli::command(), "cluster", |cluster| {
+            change_subcommand(cluster, "health", |health| health.arg(wait.clone()))
+                .subcommand(recover.clone())
         })
     }
 
@@ -79,7 +81,15 @@ impl Invocation {
         let matches = Self::command().try_get_matches_from(with_default_command(args))?;
         let cluster = matches.subcommand_matches("cluster");
         let Some(flags) = cluster.and_then(|cluster| cluster.subcommand_matches(RECOVER_PARTITIONS)) else {
-            return Cli::from_arg_matches(&matches).map(|cli| Self::Exported(Box::new(cli)));
+            let health = cluster.and_then(|cluster| cluster.subcommand_matches("health"));
+            return Ok(match Cli::from_arg_matches(&matches)? {
+                Cli { command: Some(Command::Cluster(args)) }
+                    if health.is_some_and(|flags| flags.get_flag(WAIT)) =>
+                {
+                    Self::WaitForHealth(Box::new(args))
+                }
+                cli => Self::Exported(Box::new(cli)),
+            });
         };
         let (args, client) =
             (RecoverPartitionsArgs::from_arg_matches(flags)?, ClientArgs::from_arg_matches(flags)?);
@@ -89,6 +99,18 @@ impl Invocation {
             flags.get_one("timeout").copied().unwrap_or_default(),
         ))))
     }
+}
+
+/// Changes one subcommand. A changed subcommand moves to the end, so all are visited to keep their order.
+fn change_subcommand(
+    parent: clap::Command,
+    changed: &str,
+    change: impl Fn(clap::Command) -> clap::Command,
+) -> clap::Command {
+    let order = Vec::from_iter(parent.get_subcommands().map(|one| one.get_name().to_owned()));
+    order.iter().fold(parent, |parent, name| {
+        parent.mut_subcommand(name, |one| if name == changed { change(one) } else { one })
+    })
 }
 
 /// The subcommands of `chronik-server`.

@@ -79,6 +79,20 @@ pub fn env_number<T: std::str::FromStr>(variable: &str) -> Option<T> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not '{text}'")))
 }
 
+/// Returns the seed from which the tests choose their inputs and faults. It derives from the commit, unless
+/// `CHRONIK_TEST_SEED` is set.
+#[must_use]
+pub fn seed() -> u64 {
+    env_number("CHRONIK_TEST_SEED").unwrap_or_else(|| {
+        let mut git = std::process::Command::new("git");
+        let output = git.args(["rev-parse", "HEAD"]).current_dir(env!("CARGO_MANIFEST_DIR")).output();
+        let commit =
+            output.map_or_else(|_| String::new(), |output| String::from_utf8_lossy(&output.stdout).into());
+        // A copy of the source without its history has no commit.
+        commit.get(..12).and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or(1)
+    })
+}
+
 /// Returns the message of a panic payload.
 #[must_use]
 pub fn panic_text(payload: &dyn std::any::Any) -> &str {

@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
     let cli = match Invocation::parse(std::env::args_os()).unwrap_or_else(|error| error.exit()) {
         Invocation::Exported(cli) => *cli,
+        Invocation::WaitForHealth(args) => return chronik_core_cli::cluster::wait_for_health(&args),
         Invocation::RecoverPartitions(parsed) => {
             let (args, client, timeout_secs) = *parsed;
             return chronik_core_cli::cluster::recover_partitions::run(&args, &client, timeout_secs);

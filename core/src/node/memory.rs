@@ -107,7 +107,7 @@ impl MemoryBudget {
         (self.shard_bytes / 4) as usize
     }
 
-    /// Returns how many compressed batches the node may convert at once. A large one needs tens of MiB.
+    /// Returns how many batches the node may convert at once. A large one needs tens of MiB.
     pub(super) fn conversions_max(&self) -> usize {
         (self.total_bytes / (256 << 20)).max(2) as usize
     }

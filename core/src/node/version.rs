@@ -38,6 +38,15 @@ mod tests {
 
     const PAGE: &str = include_str!("../../docs/upgrade.md");
 
+    #[test]
+    fn the_last_version_on_the_page_is_this_one_and_has_these_levels() {
+        let header = PAGE.lines().find(|line| line.starts_with("| format | 0.1.0 |")).unwrap();
+        assert!(header.ends_with(concat!("| ", env!("CARGO_PKG_VERSION"), " |")), "{header}");
+        let listed = rows("## Versions").into_iter().map(|row| (row[0], row[row.len() - 2].parse().unwrap()));
+        let levels = levels().map(|(name, _, highest)| (name, highest));
+        assert_eq!(Vec::from_iter(listed), Vec::from_iter(levels), "a new level needs a new version");
+    }
+
     /// Returns the rows of the first table after `heading`, as trimmed cells.
     fn rows(heading: &str) -> Vec<Vec<&str>> {
         let lines = PAGE.split_once(heading).unwrap().1.lines().skip_while(|line| !line.starts_with('|'));

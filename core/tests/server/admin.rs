@@ -381,7 +381,7 @@ fn real_traffic_updates_every_documented_series() {
         ("chronik_metrics_left_out{kind=\"committed_offset\"}", 0.0),
         ("chronik_shard_up{shard=\"0\"}", 1.0),
         ("chronik_shard_up{shard=\"1\"}", 1.0),
-        ("chronik_build_info{version=\"0.1.0\",node=\"1\"}", 1.0),
+        (concat!("chronik_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\",node=\"1\"}"), 1.0),
     ];
     for (series, expected) in exact_series {
         assert_eq!(value(series), expected, "{series}");
@@ -437,9 +437,12 @@ fn real_traffic_updates_every_documented_series() {
 fn assert_status_endpoints(node: &Node) {
     let log = node.log();
     let first_line = log.lines().next().unwrap();
-    for expected in
-        ["version=\"0.1.0\"", "PLAINTEXT://127.0.0.1:", "admin=", node.directory.path().to_str().unwrap()]
-    {
+    for expected in [
+        concat!("version=\"", env!("CARGO_PKG_VERSION"), "\""),
+        "PLAINTEXT://127.0.0.1:",
+        "admin=",
+        node.directory.path().to_str().unwrap(),
+    ] {
         assert!(
             first_line.contains(expected),
             "the first line of the server log must contain {expected}: {first_line}"

@@ -8,7 +8,7 @@
 //! CI runs the test for a minute; `CHRONIK_CHAOS_SECONDS=1800` runs it for half an hour. `CHRONIK_CHAOS_SEED`
 //! reproduces the faults of a run.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use chronik_tests::chaos::FaultInjector;
 use chronik_tests::cluster::{Cluster, Options};
@@ -28,9 +28,7 @@ const GAP_WINDOW: Duration = Duration::from_secs(8);
 fn nothing_is_lost_during_kills_pauses_and_network_faults() {
     let _machine = lock::machine_exclusive();
     let seconds = env_number("CHRONIK_CHAOS_SECONDS").unwrap_or(60);
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970").as_millis();
-    let seed = env_number("CHRONIK_CHAOS_SEED")
-        .unwrap_or(u64::try_from(now_ms).expect("the time in milliseconds fits in a u64"));
+    let seed = env_number("CHRONIK_CHAOS_SEED").unwrap_or_else(chronik_tests::seed);
     report(&format!("CHRONIK_CHAOS_SEED={seed} CHRONIK_CHAOS_SECONDS={seconds}"));
     let mut cluster = Cluster::start_with("chaos", Options::default().with_proxies().every_runtime());
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);

@@ -1,4 +1,4 @@
-//! Simulations of one to nine nodes. Every run of the suite uses fresh (newly chosen random) seeds.
+//! Simulations of one to nine nodes. Every commit has fresh seeds of its own, and every run of it the same.
 //! A failure prints its seed.
 //!
 //! Use the test filter `fresh_seeds --exact` for one node and `fresh_seeds_of_clusters` for three. These
@@ -16,21 +16,19 @@ mod membership;
 mod planted_bugs;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use chronik_net::rt::clock::thread_cpu_ns;
 use chronik_sim::{FeatureFaultCoverage, Incident, LastingFault, Report, RunPlan, run};
 use chronik_tests::env_number;
 
-/// CPU time spent on fresh seeds for a single node. Unlike elapsed time, it gives as many seeds on a busy machine.
-const SINGLE_NODE_TIME_BUDGET: Duration = Duration::from_secs(3);
+/// Simulated steps for the fresh seeds of a single node. Unlike a time, they give the same seeds on every machine.
+const SINGLE_NODE_STEPS: u64 = 400_000;
 
-/// CPU time spent on fresh seeds for clusters.
-const CLUSTER_TIME_BUDGET: Duration = Duration::from_secs(6);
+/// Simulated steps for the fresh seeds of clusters.
+const CLUSTER_STEPS: u64 = 800_000;
 
 /// Runs the requested seed or fresh seeds, and prints statistics.
 #[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
-fn run_fresh_seeds(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
+fn run_fresh_seeds(steps_max: u64, plan: impl Fn(u64) -> RunPlan) {
     if let Some(seed) = env_number("CHRONIK_SEED") {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -39,14 +37,13 @@ fn run_fresh_seeds(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
         eprintln!("{report:?}");
         return;
     }
-    let (cpu_before_ns, count) = (thread_cpu_ns(), env_number("CHRONIK_SEEDS"));
+    let count = env_number("CHRONIK_SEEDS");
     let requested_first_seed = env_number("CHRONIK_FIRST");
-    let first: u64 = requested_first_seed.unwrap_or_else(|| rand::random::<u64>() >> 16);
+    let first: u64 = requested_first_seed.unwrap_or_else(chronik_tests::seed);
     let (mut failures, mut counts) = (0, BTreeMap::<&str, u64>::new());
     let (mut steps, mut faults, mut virtual_ms, mut pairs) = (0, 0, 0, FeatureFaultCoverage::default());
     for completed_runs in 0.. {
-        let spent = Duration::from_nanos(thread_cpu_ns() - cpu_before_ns);
-        if count.map_or(spent > duration, |count| completed_runs >= count) {
+        if count.map_or(steps > steps_max, |count| completed_runs >= count) {
             eprintln!(
                 "{completed_runs} seeds from {first}: {steps} steps, {faults} faults, {} s of virtual time",
                 virtual_ms / 1_000
@@ -86,26 +83,26 @@ fn run_fresh_seeds(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
 
 #[test]
 fn fresh_seeds() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| RunPlan::mixed(seed, 1).with_services());
+    run_fresh_seeds(SINGLE_NODE_STEPS, |seed| RunPlan::mixed(seed, 1).with_services());
 }
 
 /// Three nodes, joined by a fourth in some runs.
 #[test]
 fn fresh_seeds_of_clusters() {
-    run_fresh_seeds(CLUSTER_TIME_BUDGET, |seed| RunPlan::mixed(seed, 3).with_services());
+    run_fresh_seeds(CLUSTER_STEPS, |seed| RunPlan::mixed(seed, 3).with_services());
 }
 
 /// Five to nine nodes, with an operator whose actions overlap with faults and with each other.
 #[test]
 fn fresh_seeds_of_large_clusters() {
-    run_fresh_seeds(CLUSTER_TIME_BUDGET, RunPlan::large);
+    run_fresh_seeds(CLUSTER_STEPS, RunPlan::large);
 }
 
 /// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an
 /// older copy of its disk.
 #[test]
 fn fresh_seeds_of_incidents() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| {
+    run_fresh_seeds(SINGLE_NODE_STEPS, |seed| {
         RunPlan::with_incident(seed, [Incident::FullDisks, Incident::Restore][seed as usize % 2])
     });
 }
@@ -120,7 +117,7 @@ fn fresh_seeds_of_mistakes() {
         Incident::TakeOver,
         Incident::AbandonedHistory,
     ];
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| {
+    run_fresh_seeds(SINGLE_NODE_STEPS / 2, |seed| {
         RunPlan::with_mistake(seed, all[seed as usize % all.len()])
     });
 }
@@ -129,7 +126,7 @@ fn fresh_seeds_of_mistakes() {
 #[test]
 fn fresh_seeds_of_lasting_faults() {
     use LastingFault::*;
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET, |seed| {
+    run_fresh_seeds(SINGLE_NODE_STEPS, |seed| {
         let corruption = if seed % 24 < 12 { Corruption } else { CrashDuringRepair };
         let others =
             [HungDisk, HungDataDisk, AllDisksHung, SlowDisk, AllDisksSlow, FullDisk, Starved, corruption];
@@ -140,21 +137,21 @@ fn fresh_seeds_of_lasting_faults() {
 
 #[test]
 fn fresh_seeds_of_lost_directories() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+    run_fresh_seeds(SINGLE_NODE_STEPS / 10, |seed| {
         RunPlan::with_lasting_fault(seed, LastingFault::LostDirectories)
     });
 }
 
 #[test]
 fn fresh_seeds_of_removed_replicas() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+    run_fresh_seeds(SINGLE_NODE_STEPS / 10, |seed| {
         RunPlan::with_lasting_fault(seed, LastingFault::CorruptReplicaKept)
     });
 }
 
 #[test]
 fn fresh_seeds_of_overload() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 10, |seed| {
+    run_fresh_seeds(SINGLE_NODE_STEPS / 10, |seed| {
         RunPlan::with_lasting_fault(seed, LastingFault::Overloaded)
     });
 }
@@ -162,19 +159,19 @@ fn fresh_seeds_of_overload() {
 /// Write caching, with kills and power cuts just after early acknowledgements.
 #[test]
 fn fresh_seeds_of_outages() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, RunPlan::with_lossy_caching);
+    run_fresh_seeds(SINGLE_NODE_STEPS / 2, RunPlan::with_lossy_caching);
 }
 
 /// Tiered storage with all other features and faults.
 #[test]
 #[ignore = "slow: run it by name"]
 fn on_demand_fresh_seeds_of_tiered_storage() {
-    run_fresh_seeds(CLUSTER_TIME_BUDGET, RunPlan::with_tiering);
+    run_fresh_seeds(CLUSTER_STEPS, RunPlan::with_tiering);
 }
 
 #[test]
 fn fresh_seeds_of_the_schema_registry() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| RunPlan {
+    run_fresh_seeds(SINGLE_NODE_STEPS / 2, |seed| RunPlan {
         has_registry: true,
         ..RunPlan::mixed(seed, if seed % 4 == 0 { 1 } else { 3 })
     });
@@ -183,7 +180,7 @@ fn fresh_seeds_of_the_schema_registry() {
 /// These seeds have a fourth node, so that replicas can move.
 #[test]
 fn fresh_seeds_of_the_balancer() {
-    run_fresh_seeds(SINGLE_NODE_TIME_BUDGET / 2, |seed| RunPlan {
+    run_fresh_seeds(SINGLE_NODE_STEPS / 2, |seed| RunPlan {
         has_balancer: true,
         ..RunPlan::mixed(4 * seed + 1, 3)
     });

@@ -45,17 +45,28 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], rng: &mut SmallRng) {
     input.truncate(INPUT_BYTES_MAX);
 }
 
+/// Returns the number of inputs for a target, which takes about as long for each.
+fn input_count(target: &str) -> u32 {
+    match target {
+        "tls" | "certificate" => 200,
+        "wal" | "schema" | "registry" | "client_properties" => 1_200,
+        "batch" | "decompress" | "metadata_image" | "partition" | "login" => 10_000,
+        _ => 50_000,
+    }
+}
+
 #[test]
 #[expect(clippy::print_stderr, reason = "the test prints the number of inputs that it tried")]
 fn no_decoder_panics() {
-    let seed = env_number("CHRONIK_SEED").unwrap_or_else(rand::random);
-    let time_per_target = Duration::from_millis(env_number("CHRONIK_FUZZ_MS").unwrap_or(400));
+    let seed = env_number("CHRONIK_SEED").unwrap_or_else(chronik_tests::seed);
+    let time_per_target = env_number("CHRONIK_FUZZ_MS").map(Duration::from_millis);
     let mut rng = SmallRng::seed_from_u64(seed);
     for (name, fuzz_target) in TARGETS {
         let valid_inputs = inputs(name);
         valid_inputs.iter().for_each(|input| fuzz_target(input));
         let (cpu_before_ns, mut runs) = (thread_cpu_ns(), 0);
-        while Duration::from_nanos(thread_cpu_ns() - cpu_before_ns) < time_per_target {
+        let spent = || Duration::from_nanos(thread_cpu_ns() - cpu_before_ns);
+        while time_per_target.map_or(runs < input_count(name), |time| spent() < time) {
             runs += 1;
             let mut input = valid_inputs[rng.random_range(0..valid_inputs.len())].clone();
             let other = &valid_inputs[rng.random_range(0..valid_inputs.len())];

@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use chronik_tests::broker::server_binary;
 use chronik_tests::documents::Page;
-use chronik_tests::process::{Process, eventually};
+use chronik_tests::process::Process;
 use chronik_tests::{lock, paths};
 
-/// Time limit for three nodes to form a cluster on a busy machine.
-const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time after which a stopping server is considered hung.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,8 +43,8 @@ fn three_secured_nodes_start_as_the_page_shows() {
     };
     let mut running: Vec<Process> = starts.iter().enumerate().map(start).collect();
     assert_eq!(running.len(), 3);
-    eventually("the three nodes are healthy", START_TIMEOUT, || shell(health).status.success());
-    assert_eq!(String::from_utf8_lossy(&shell(health).stdout), "healthy\n");
+    let checked = shell(health);
+    assert!(checked.status.success() && checked.stdout == b"healthy\n", "{checked:?}");
 
     let users = blocks.iter().find(|block| block.iter().any(|line| line.contains("user add")));
     let script = format!("set -e\n{}", users.expect("the page shows how to add users").join("\n"));

@@ -18,7 +18,7 @@ const RELEASE_COMMIT: &str = "1a1d0114";
 const MARKS_COMMIT: &str = "7511234";
 
 /// A version that stores an agreed log start, and the mark of a transaction coordinator that has lost records.
-const REPAIRS_COMMIT: &str = "REPAIRSID";
+const REPAIRS_COMMIT: &str = "603b00d";
 
 fn repair_options() -> Options {
     options().kafka("transaction.state.log.num.partitions", "1")

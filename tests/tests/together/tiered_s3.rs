@@ -220,7 +220,7 @@ fn nothing_is_lost_while_nodes_and_the_store_fail() {
             }
             proxy.set_fault(StoreFault::None);
         });
-        FaultInjector::new(rand::random(), "t", 0).run(&mut cluster, &load, duration);
+        FaultInjector::new(chronik_tests::seed(), "t", 0).run(&mut cluster, &load, duration);
     });
     cluster.check_logs();
     let _ = load.finish(&[1, 2, 3].map(|id| cluster.address(id))).assert_clean(500);

@@ -35,7 +35,7 @@ use std::process::ExitCode;
 use chronik_core_config::cli::{ClusterArgs, ClusterCommand, RecoverArgs, RestoreArgs};
 use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::client::Client;
+use chronik_net_client::client::{Client, Deadline};
 use chronik_text::terminal::{printable, printable_json, printable_lines};
 use serde_json::{Value, json};
 
@@ -125,6 +125,28 @@ pub fn run(
         _ => execute(args),
     };
     print_outcome(args.client.json, outcome)
+}
+
+/// Runs `cluster health` until it succeeds or the timeout has passed, and prints the last result. Internal.
+#[doc(hidden)]
+#[must_use]
+pub fn wait_for_health(args: &ClusterArgs) -> ExitCode {
+    // Bad flags and files are reported at once.
+    if let Err(failure) = access::from_args(&args.client) {
+        return print_outcome(args.client.json, Err(failure));
+    }
+    let deadline = Deadline::after(std::time::Duration::from_secs(args.timeout));
+    let mut is_first = true;
+    loop {
+        let result = execute(args);
+        let is_final = matches!(result, Ok(Outcome { is_ok: true, .. }) | Err(Failure::Refused(_)));
+        if is_final || !deadline.wait_for_next_poll() {
+            return print_outcome(args.client.json, result);
+        }
+        if std::mem::take(&mut is_first) {
+            print_progress("waiting until the cluster is healthy");
+        }
+    }
 }
 
 /// Prints a command's outcome or error, and returns the exit code.

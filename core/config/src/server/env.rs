@@ -37,8 +37,9 @@ const TEST_VARIABLES: &[&str] = &[
 /// Prefix of further test variables.
 const TEST_VARIABLE_PREFIX: &str = "CHRONIK_TEST_";
 
-/// Rejects unknown variables, suggesting the most similar known variable.
-pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerConfigError> {
+/// Returns an error for each unknown variable, which suggests the most similar known one.
+pub(super) fn check(variables: &BTreeMap<String, String>) -> Vec<ServerConfigError> {
+    let mut errors = Vec::new();
     let other_variables =
         [CONFIG_VARIABLE, COMMAND_CONFIG_VARIABLE, LISTENERS_VARIABLE, PEERS_VARIABLE, KAFKA_CONFIG_VARIABLE];
     let known = || SETTINGS.iter().map(|setting| setting.variable).chain(other_variables);
@@ -58,9 +59,9 @@ pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerCo
             None => "chronik-server start --help lists the settings".to_owned(),
         };
         let problem = format!("there is no such variable; {hint}");
-        return Err(ServerConfigError { origin: Origin::Unknown(name.clone()), problem });
+        errors.push(ServerConfigError { origin: Origin::Unknown(name.clone()), problem });
     }
-    Ok(())
+    errors
 }
 
 /// Returns a warning if there are variables that configure a broker in Kafka's images.
@@ -109,7 +110,7 @@ mod tests {
             (name.to_owned(), value.to_owned()),
             ("PATH".to_owned(), "/bin".to_owned()),
         ]);
-        check(&variables).map_err(|error| error.to_string())
+        check(&variables).first().map_or(Ok(()), |error| Err(error.to_string()))
     }
 
     #[test]

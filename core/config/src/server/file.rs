@@ -7,8 +7,12 @@ use super::settings::Settings;
 use super::{Origin, ServerConfigError};
 use crate::suggest::nearest;
 
-/// Reads the node file into the settings.
-pub(super) fn read(path: &str, text: &str, settings: &mut Settings) -> Result<(), ServerConfigError> {
+/// Reads the node file into the settings. Returns the errors of the values that it has left out, or fails if it is not TOML.
+pub(super) fn read(
+    path: &str,
+    text: &str,
+    settings: &mut Settings,
+) -> Result<Vec<ServerConfigError>, ServerConfigError> {
     let source = Source { path, text };
     if super::import::is_server_properties(text) {
         let problem = format!(
@@ -25,7 +29,7 @@ pub(super) fn read(path: &str, text: &str, settings: &mut Settings) -> Result<()
         }
         source.error(byte_offset, problem)
     })?;
-    source.read_table("", table.get_ref(), settings)
+    Ok(source.read_table("", table.get_ref(), settings))
 }
 
 /// Returns the key if a syntax error is in a value that starts like a number, such as a range, a size or an address.
@@ -55,7 +59,8 @@ impl Source<'_> {
         prefix: &str,
         table: &DeTable<'_>,
         settings: &mut Settings,
-    ) -> Result<(), ServerConfigError> {
+    ) -> Vec<ServerConfigError> {
+        let mut errors = Vec::new();
         for (name, value) in table.iter() {
             let name_text: &str = name.get_ref();
             let byte_offset = name.span().start;
@@ -68,20 +73,20 @@ impl Source<'_> {
                     {
                         settings.put(&key, "", self.origin(byte_offset));
                     }
-                    self.read_table(&key, inner, settings)?;
+                    errors.extend(self.read_table(&key, inner, settings));
                 }
                 DeValue::Array(items) if key == "peers" => {
-                    items.iter().try_for_each(|item| self.read_peer(item, settings))?;
+                    errors.extend(items.iter().filter_map(|item| self.read_peer(item, settings).err()));
                 }
-                scalar => {
-                    let text = scalar_text(scalar, separator(&key)).map_err(|value_kind| {
-                        self.error(byte_offset, format!("{key} must not be {value_kind}"))
-                    })?;
-                    settings.put(key, text, self.origin(byte_offset));
-                }
+                scalar => match scalar_text(scalar, separator(&key)) {
+                    Ok(text) => settings.put(key, text, self.origin(byte_offset)),
+                    Err(value_kind) => {
+                        errors.push(self.error(byte_offset, format!("{key} must not be {value_kind}")))
+                    }
+                },
             }
         }
-        Ok(())
+        errors
     }
 
     /// Adds one `[[peers]]` table to the settings, under the keys `peers.ID.…`.

@@ -27,7 +27,7 @@ pub fn parse_mirror_sources(
     text: &str,
 ) -> Result<BTreeMap<String, SourceConfig>, ServerConfigError> {
     let mut settings = Settings::default();
-    file::read(path, text, &mut settings)?;
+    file::read(path, text, &mut settings)?.into_iter().next().map_or(Ok(()), Err)?;
     settings.values.keys().try_for_each(|key| settings.check_key(key))?;
     settings.mirror_sources()
 }

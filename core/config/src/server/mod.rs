@@ -186,11 +186,16 @@ pub fn resolve_all(
     flags: &StartArgs,
 ) -> Result<ServerConfig, Vec<ServerConfigError>> {
     let mut settings = Settings { has_file: file.is_some(), ..Settings::default() };
-    let read = file.map_or(Ok(()), |(path, text)| file::read(path, text, &mut settings));
-    read.and_then(|()| env::check(variables))
-        .and_then(|()| settings.read_variables(variables))
-        .and_then(|()| settings.read_flags(flags))
-        .map_err(|error| vec![error])?;
+    let read = file.map(|(path, text)| file::read(path, text, &mut settings));
+    let mut errors = read.transpose().map_err(|error| vec![error])?.unwrap_or_default();
+    errors.extend(env::check(variables));
+    errors.extend(settings.read_variables(variables));
+    errors.extend(settings.read_flags(flags));
+    if !errors.is_empty() {
+        // A check of several keys would only miss those that could not be read.
+        errors.extend(settings.values.keys().filter_map(|key| settings.check_single_key(key).err()));
+        return Err(errors);
+    }
     let mut config =
         ServerConfig { node_file: file.map(|(path, _)| path.into()), ..settings.build_or_collect_errors()? };
     config.security.warnings.extend(env::ignored_warning(variables));

@@ -48,10 +48,8 @@ impl Settings {
         self.values.insert(key.into(), (value.into(), origin));
     }
 
-    pub(super) fn read_variables(
-        &mut self,
-        variables: &BTreeMap<String, String>,
-    ) -> Result<(), ServerConfigError> {
+    pub(super) fn read_variables(&mut self, variables: &BTreeMap<String, String>) -> Vec<ServerConfigError> {
+        let mut errors = Vec::new();
         for SettingName { key, variable, .. } in SETTINGS {
             if let Some(value) = variables.get(*variable) {
                 self.put(*key, value, Origin::Variable(variable));
@@ -65,14 +63,14 @@ impl Settings {
         for (variable, add) in lists {
             let items = variables.get(variable).map_or("", String::as_str).split(';').map(str::trim);
             for item in items.filter(|item| !item.is_empty()) {
-                add(self, item, Origin::Variable(variable))?;
+                errors.extend(add(self, item, Origin::Variable(variable)).err());
             }
         }
-        Ok(())
+        errors
     }
 
-    pub(super) fn read_flags(&mut self, flags: &StartArgs) -> Result<(), ServerConfigError> {
-        let given = flags.given();
+    pub(super) fn read_flags(&mut self, flags: &StartArgs) -> Vec<ServerConfigError> {
+        let (given, mut errors) = (flags.given(), Vec::new());
         for SettingName { key, flag, .. } in SETTINGS {
             if let Some(value) = given.get(key) {
                 self.put(*key, *value, Origin::Flag((*flag).to_owned()));
@@ -88,10 +86,10 @@ impl Settings {
                 // Omit the value of a config from error messages: it may be a misplaced password.
                 let shown =
                     if flag == "--kafka-config" { item.split('=').next().unwrap_or(item) } else { item };
-                add(self, item, Origin::Flag(format!("{flag} {shown}")))?;
+                errors.extend(add(self, item, Origin::Flag(format!("{flag} {shown}"))).err());
             }
         }
-        Ok(())
+        errors
     }
 
     /// Runs the checks that concern only one key.

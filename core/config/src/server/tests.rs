@@ -289,3 +289,26 @@ fn addresses_are_read() {
         assert_eq!(parse_endpoint(bad), None, "{bad}");
     }
 }
+
+#[test]
+fn the_errors_of_the_file_the_variables_and_the_flags_are_reported_together() {
+    let file = "shards = 0x10\nmemory = \"much\"\n[[peers]]\nkafka = \"a:1\"\n";
+    let variables =
+        ["CHRONIK_DATADIR", "CHRONIK_NODEID", "CHRONIK_PEERS"].map(|name| (name.to_owned(), "x".to_owned()));
+    let flags = StartArgs { listener: vec!["one".to_owned(), "two".to_owned()], ..StartArgs::default() };
+    let errors = resolve_all(Some(("node.toml", file)), &variables.into(), &flags).unwrap_err();
+    let text = String::from_iter(errors.iter().map(|error| format!("{error}\n")));
+    for part in [
+        "shards",
+        "memory",
+        "no id",
+        "CHRONIK_DATADIR",
+        "CHRONIK_NODEID",
+        "CHRONIK_PEERS",
+        "--listener one",
+        "--listener two",
+    ] {
+        assert!(text.contains(part), "{part} is missing from:\n{text}");
+    }
+    assert_eq!(errors.len(), 8, "{text}");
+}

@@ -1,5 +1,5 @@
-//! Limits how many compressed batches the whole node converts at once, because each conversion holds its batch
-//! decompressed, and no shard's budget knows that size. Used only by helper threads.
+//! Limits how many batches the whole node converts at once. Each conversion holds its batch decompressed and the tables of
+//! its encoder, and no shard's budget knows their size. Used only by helper threads.
 //!
 //! Invariant: a waiting thread holds no permit. A shard has one validation job, so its other helper thread stays free.
 
