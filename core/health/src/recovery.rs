@@ -64,6 +64,12 @@ pub struct PartitionRecovery {
     /// The nodes that have the files of an earlier replica, which may have more records. They are kept, but not used.
     #[serde(default)]
     pub nodes_with_earlier_files: Vec<i32>,
+    /// The nodes whose copies are corrupt, and may have more records. Their files are kept, but not used.
+    #[serde(default)]
+    pub nodes_with_corrupt_copies: Vec<i32>,
+    /// Whether the object store may have more records, which are given up.
+    #[serde(default)]
+    pub may_have_objects: bool,
     /// Whether a replica that is given up has, or may have, records before the start offset.
     #[serde(default)]
     pub may_lack_oldest: bool,

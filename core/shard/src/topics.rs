@@ -187,7 +187,17 @@ impl Shard {
             return self.replication.refresh_isr(&mut self.context, group);
         }
         // Any local data belongs to a replica that was removed or has lost its log.
-        self.remove_partition(group, own_peer.map_or(Removal::Reassigned, Removal::Replaced));
+        let context = &self.context;
+        let lost_files_peer =
+            context.lost_files.get(&group).and(context.driver.state(group)).map(|state| state.peer);
+        let corrupt_peer = context.corrupt.get(&group).map(|corrupt| corrupt.peer).or(lost_files_peer);
+        // A recovery may have ended by the time that this node learns of the removal.
+        let may_have_been_recovered = own_peer.is_none() || context.snapshot.recovery(key).is_some();
+        let removal = match corrupt_peer.filter(|_| may_have_been_recovered) {
+            Some(peer) => Removal::Abandoned(peer),
+            None => own_peer.map_or(Removal::Reassigned, Removal::Replaced),
+        };
+        self.remove_partition(group, removal);
         self.add_partition(&view, index);
     }
 

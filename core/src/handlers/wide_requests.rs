@@ -18,12 +18,15 @@ const ELEMENT_BYTES: usize = 300;
 /// Memory for one resource of DescribeConfigs, whose response has about 50 configs for it.
 const CONFIG_RESOURCE_BYTES: usize = 20_000;
 
+/// Memory that is assumed for an OffsetFetch for all offsets of a group.
+const ALL_OFFSETS_BYTES: usize = 2 << 20;
+
 /// The longest that a Fetch waits for records while wide fetches use more than half of their budget.
 const SCARCE_WAIT_MS_MAX: i32 = 500;
 
-/// Fetches and DescribeConfigs have budgets of their own, because idle consumers and tools would otherwise delay producers.
+/// Fetches and the listings of tools have budgets of their own, because idle consumers and tools would otherwise delay producers.
 static FETCH_BYTES: AtomicUsize = AtomicUsize::new(0);
-static CONFIG_BYTES: AtomicUsize = AtomicUsize::new(0);
+static LISTING_BYTES: AtomicUsize = AtomicUsize::new(0);
 static OTHER_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug)]
@@ -50,21 +53,32 @@ impl WideRequestBudget {
         let (used_bytes, element_bytes) = if is(ApiKey::Fetch) || is(ApiKey::ShareFetch) {
             (&FETCH_BYTES, ELEMENT_BYTES)
         } else if is(ApiKey::DescribeConfigs) {
-            (&CONFIG_BYTES, CONFIG_RESOURCE_BYTES)
+            (&LISTING_BYTES, CONFIG_RESOURCE_BYTES)
         } else {
             (&OTHER_BYTES, ELEMENT_BYTES)
         };
+        // Such a request names no partition, and at most its group.
+        if is(ApiKey::OffsetFetch) && frame.len() < ELEMENTS_MIN && request_elements(frame) <= 1 {
+            return self.charge(&LISTING_BYTES, ALL_OFFSETS_BYTES).map(Some);
+        }
         let is_wide = |elements: usize| elements * element_bytes >= ELEMENTS_MIN * ELEMENT_BYTES;
         // An element has at least one byte.
         let elements = if is_wide(frame.len()) { request_elements(frame) } else { 0 };
         if !is_wide(elements) {
             return Ok(None);
         }
-        let bytes = elements * element_bytes;
+        self.charge(used_bytes, elements * element_bytes).map(Some)
+    }
+
+    fn charge(
+        self,
+        used_bytes: &'static AtomicUsize,
+        bytes: usize,
+    ) -> Result<WideRequestPermit, BudgetExhausted> {
         let charge = |before| (before < self.limit_bytes).then_some(before + bytes);
         // ORDER: relaxed is sufficient, because the counter guards no data.
         match used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge) {
-            Ok(_) => Ok(Some(WideRequestPermit { budget: self, used_bytes, bytes })),
+            Ok(_) => Ok(WideRequestPermit { budget: self, used_bytes, bytes }),
             Err(_) => Err(BudgetExhausted),
         }
     }

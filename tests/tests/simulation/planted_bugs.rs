@@ -433,6 +433,7 @@ fn planted_bugs_of_large_clusters_are_found() {
         (InternalBug::EarlyTakeover, 1),
         (InternalBug::LogStartsNotCompared, 1),
         (InternalBug::PauseIgnored, 98),
+        (InternalBug::CompletionUnconfirmed, 500_144),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }

@@ -153,7 +153,11 @@ fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn a_restored_compacted_partition_is_recovered_although_its_objects_are_gone() {
+fn a_restored_compacted_partition_starts_empty_whether_or_not_its_objects_still_exist() {
+    [true, false].into_iter().for_each(lose_a_restored_partition);
+}
+
+fn lose_a_restored_partition(are_objects_gone: bool) {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("restored-and-lost");
     let bucket = directory.path().join("bucket");
@@ -168,7 +172,9 @@ fn a_restored_compacted_partition_is_recovered_although_its_objects_are_gone() {
 
     let cluster = &mut fixture.cluster;
     cluster.allow_in_log("object store");
-    objects_below(&bucket).into_iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
+    if are_objects_gone {
+        objects_below(&bucket).into_iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
+    }
     let node = cluster.leader("table", 0);
     cluster.kill(node);
     let command = format!("cluster recover-partitions --dead-nodes {node} --accept-loss --discard-objects");

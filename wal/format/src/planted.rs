@@ -236,6 +236,8 @@ pub enum InternalBug {
     PauseIgnored,
     /// The surviving copies that a recovery has not chosen are replaced before the chosen one has been copied.
     SurvivorsReplacedAtOnce,
+    /// A leader that was replaced without noticing reports a reassignment as complete.
+    CompletionUnconfirmed,
 }
 
 #[cfg(debug_assertions)]

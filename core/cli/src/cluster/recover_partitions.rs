@@ -271,6 +271,24 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
             )
         }));
     }
+    for result in recovered.iter().filter(|result| result.action != RecoveryAction::KeepRepaired) {
+        warnings.extend(result.nodes_with_corrupt_copies.iter().map(|node| {
+            format!(
+                "node {node} has a corrupt copy of {}, which may have more records, and whose files are kept in a directory that ends in \
+                 .replaced-stray. To use it instead, first put its files back, or run `log repair` there",
+                name(result)
+            )
+        }));
+    }
+    let stored = recovered
+        .iter()
+        .filter(|result| result.may_have_objects && result.action == RecoveryAction::KeepCopy);
+    warnings.extend(BTreeSet::from_iter(stored.map(|result| &result.topic)).into_iter().map(|topic| {
+        format!(
+            "the object store may have more records of {topic} than the surviving copies, and a recovery gives them up. To \
+             save them, first run `cluster restore` in another cluster, and read them from there"
+        )
+    }));
     let has_loss = |topic: &str| recovered.iter().any(|result| result.topic == topic);
     let internal = INTERNAL_TOPICS.iter().filter(|(topic, _)| has_loss(topic));
     warnings.extend(internal.map(|(topic, effect)| format!("{topic}: {effect}")));

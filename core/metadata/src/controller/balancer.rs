@@ -36,7 +36,8 @@ impl Controller {
         };
         for (key, mark) in &marks {
             let is_active =
-                state.partition(&key.0, key.1).is_some_and(|one| mark.is_active(&one.adding, &one.removing));
+                state.partition(&key.0, key.1).is_some_and(|one| mark.is_active(&one.adding, &one.removing))
+                    && state.recovery(*key).is_none();
             let cancellation = (is_active && change.cancels.contains(key))
                 .then(|| assignment(&state, *key, &mark.from))
                 .flatten();

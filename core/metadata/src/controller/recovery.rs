@@ -107,8 +107,9 @@ impl Controller {
                 reports,
                 awaited: earlier.as_ref().filter(|recovery| !recovery.is_refilling),
             };
-            let keeps_objects = !request.discards_objects
-                && snapshot.topic_by_id(&one.key.0).is_some_and(|view| has_objects(snapshot, view));
+            let may_have_objects =
+                snapshot.topic_by_id(&one.key.0).is_some_and(|view| has_objects(snapshot, view));
+            let keeps_objects = may_have_objects && !request.discards_objects;
             let wanted = match earlier.as_ref().filter(|recovery| !recovery.is_at_last_step()) {
                 Some(recovery) => recovery.nodes.clone(),
                 None => one.partition.target().iter().map(|replica| replica.node).collect(),
@@ -118,6 +119,7 @@ impl Controller {
             else {
                 continue;
             };
+            result.may_have_objects = may_have_objects;
             match result.node.map(NodeId).filter(|_| request.accepts_loss) {
                 Some(_) if recovered_count == RECOVERIES_PER_REQUEST_MAX => {
                     result.action = RecoveryAction::Deferred
@@ -272,6 +274,9 @@ fn decide(
         let status = evidence.reports.get(&(one.partition.group, **node));
         matches!(status, Some(ReplicaStatus::Intact(report)) if report.has_earlier_files)
     };
+    let is_corrupt = |node: &&NodeId| {
+        matches!(evidence.reports.get(&(one.partition.group, **node)), Some(ReplicaStatus::Corrupt))
+    };
     let nodes: BTreeSet<NodeId> = evidence.copies.iter().map(|replica| replica.node).collect();
     let mut result = PartitionRecovery {
         topic: one.topic.name.to_string(),
@@ -283,10 +288,20 @@ fn decide(
         abandoned_nodes: Vec::new(),
         replicas: Vec::new(),
         nodes_with_earlier_files: nodes.iter().filter(has_earlier_files).map(|node| node.0).collect(),
+        nodes_with_corrupt_copies: nodes.iter().filter(is_corrupt).map(|node| node.0).collect(),
+        may_have_objects: false,
         may_lack_oldest: false,
         reason: None,
     };
-    let (action, source) = match select(evidence) {
+    let selection = match select(evidence) {
+        Selection::Copy(_, report) if keeps_objects && report.start_offset >= report.end_offset => {
+            Selection::NoCopy(None)
+        }
+        // A repair may leave nothing of it.
+        Selection::Corrupt(_) if keeps_objects => Selection::NoCopy(None),
+        selection => selection,
+    };
+    let (action, source) = match selection {
         Selection::NotNeeded => return None,
         Selection::Blocked(reason) => {
             return Some((PartitionRecovery { reason: Some(reason), ..result }, None));
@@ -300,7 +315,7 @@ fn decide(
         }
         // An empty log would reuse the offsets of the objects, and its retention would delete them (rule 37).
         Selection::NoCopy(_) if keeps_objects => {
-            let reason = "only the object store may have its records. To keep them, run `cluster restore` in another \
+            let reason = "the object store may have records that no intact copy has. To keep them, run `cluster restore` in another \
                           cluster, without --take-over, and read them from there, because that copies no objects. Then \
                           run `cluster recover-partitions` with --discard-objects";
             return Some((PartitionRecovery { reason: Some(reason.to_owned()), ..result }, None));

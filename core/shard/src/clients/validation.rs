@@ -152,8 +152,7 @@ impl ValidateJob {
                 };
             }
             let validated = checks.limits.map(|limits| {
-                let _permit =
-                    checks.target_codec.is_some().then(ConversionPermit::wait);
+                let _permit = checks.target_codec.is_some().then(ConversionPermit::wait);
                 let info = validate_produced(&records, &limits)?;
                 match &checks.target_codec {
                     Some(target) => records = target.convert(&records, &limits)?,

@@ -74,10 +74,16 @@ impl ShardContext {
 
     fn is_log_start_explained(&self, partition: &Partition) -> bool {
         let start = partition.log_start;
+        // The end of tiered storage makes the local start the log start.
+        let mut is_local_start = false;
         let explains = |entry: &LogEntry| match entry.tiered().map(|entry| entry.change) {
             // A leader uploads nothing while its own start is uncertain.
             Some(TieredChange::Object { log_start, .. }) => log_start >= start,
-            Some(TieredChange::LocalStart(_) | TieredChange::Clear(_)) => false,
+            Some(TieredChange::LocalStart(offset)) => {
+                is_local_start |= offset >= start;
+                false
+            }
+            Some(TieredChange::Clear(_)) => is_local_start,
             None => {
                 entry.kind == EntryKind::LogStart
                     && entry.payload_offset().is_some_and(|offset| offset.0.saturating_abs() >= start.0)
@@ -107,11 +113,9 @@ impl ShardContext {
     }
 
     /// Called when the end of tiered storage has moved a replica's log start to its first segment. That is not the same on
-    /// all replicas if one of them was repaired, so only the leader's counts.
+    /// all replicas if one of them was repaired.
     pub(crate) fn on_object_list_cleared(&mut self, group: RaftGroupId) {
-        if self.leader_term(group).is_ok() {
-            self.keep_log_start_explained(group);
-        } else if let Some(partition) = self.partitions.get(&group) {
+        if let Some(partition) = self.partitions.get(&group) {
             self.log_starts.check(partition);
         }
     }

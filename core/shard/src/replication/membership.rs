@@ -22,15 +22,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::requests::ReassignmentReport;
 use chronik_core_metadata::snapshot::PartitionView;
-use chronik_raft::driver::MemberChange;
+use chronik_raft::driver::{MemberChange, Proposal};
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
+use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::{Bug, InternalBug, is_planted};
-use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::Replication;
 use crate::Timer;
@@ -44,7 +46,7 @@ const DRIVE_EVERY_MS: u64 = 50;
 /// or a node is unreachable.
 const CHECK_EVERY_MS: u64 = 200;
 
-/// Maximum number of learners that catch up concurrently across the Raft groups of one shard.
+/// Maximum number of learners of one [`super::urgency::Urgency`] that catch up concurrently across the Raft groups of one shard.
 const CATCHING_UP_LEARNERS_MAX: usize = 4;
 
 /// Timeout of a request for a new peer id.
@@ -63,8 +65,8 @@ pub(crate) type TimedRequest = (ControllerRequest, u32);
 /// One round over the Raft groups that are being reassigned.
 pub(crate) struct ReassignmentRound {
     groups: BTreeSet<RaftGroupId>,
-    /// Number of learners that are catching up.
-    catching_up_count: usize,
+    /// Number of learners that are catching up, by [`super::urgency::Urgency`].
+    catching_up_counts: [usize; 3],
     /// Whether any Raft group's members changed, or are being verified, in this round.
     made_progress: bool,
 }
@@ -103,6 +105,14 @@ impl LeaderContact {
     }
 }
 
+/// An empty entry that confirms the leadership, with the replicas and the leaving ones when it was proposed.
+#[derive(Debug)]
+struct Barrier {
+    index: RaftIndex,
+    term: Term,
+    assignment: (Vec<Replica>, Vec<Replica>),
+}
+
 /// The state of the reassignments that this shard drives.
 #[derive(Debug, Default)]
 pub struct Membership {
@@ -110,6 +120,7 @@ pub struct Membership {
     groups: BTreeSet<RaftGroupId>,
     /// When the last request about each Raft group was sent to the controller.
     reported_ms: BTreeMap<RaftGroupId, u64>,
+    barriers: BTreeMap<RaftGroupId, Barrier>,
     is_timer_set: bool,
     /// The request to send to the controller next.
     request: Option<TimedRequest>,
@@ -124,6 +135,7 @@ impl Replication {
         if !is_leader || self.reassignment_target(context, group).is_none() {
             self.membership.groups.remove(&group);
             self.membership.reported_ms.remove(&group);
+            self.membership.barriers.remove(&group);
             context.retained_replica_checks.forget(group);
             return;
         }
@@ -160,8 +172,11 @@ impl Replication {
     pub(crate) fn begin_round(&mut self, context: &ShardContext) -> ReassignmentRound {
         self.membership.is_timer_set = false;
         let groups = self.membership.groups.clone();
-        let catching_up_count = groups.iter().map(|group| self.catching_up_count(context, *group)).sum();
-        ReassignmentRound { groups, catching_up_count, made_progress: false }
+        let mut catching_up_counts = [0; 3];
+        for group in groups.iter().copied() {
+            catching_up_counts[context.urgency(group) as usize] += self.catching_up_count(context, group);
+        }
+        ReassignmentRound { groups, catching_up_counts, made_progress: false }
     }
 
     /// Takes the next reassignment step for the remaining Raft groups of the round. Returns early with a
@@ -257,12 +272,13 @@ impl Replication {
             return;
         };
         let peers: Vec<PeerId> = target.iter().map(|replica| replica.peer).collect();
+        let urgency = context.urgency(group) as usize;
         let members = Members {
             own: state.peer,
             replaced: &partition.gone,
             is_caught_up: |peer| context.driver.is_caught_up(group, peer),
             may_add_learner: |peer| {
-                round.catching_up_count < CATCHING_UP_LEARNERS_MAX
+                round.catching_up_counts[urgency] < CATCHING_UP_LEARNERS_MAX
                     && context.reachable_node(group, peer).is_some()
             },
         };
@@ -330,7 +346,8 @@ impl Replication {
             Step::Change(change) => match context.driver.change_member(group, change) {
                 Ok(_) => {
                     tracing::info!(group = group.0, ?change, "changing the replicas of a partition");
-                    round.catching_up_count += usize::from(matches!(change, MemberChange::AddLearner(_)));
+                    round.catching_up_counts[urgency] +=
+                        usize::from(matches!(change, MemberChange::AddLearner(_)));
                     round.made_progress = true;
                 }
                 Err(ProposeError::NotLeader) => self.drive_membership(context, group),
@@ -338,7 +355,35 @@ impl Replication {
                     tracing::debug!(group = group.0, ?change, %error, "the replicas of a partition cannot be changed now")
                 }
             },
+            Step::Reached if !self.confirm_leadership(context, group) => round.made_progress = true,
             Step::Reached => self.report_target_reached(context, group, target),
+        }
+    }
+
+    /// Returns whether an entry has been committed that this leader proposed after it saw the present assignment. If not,
+    /// proposes one. A leader that was replaced without noticing has outdated members, which a cancelled reassignment makes the
+    /// target again. Its reports would remove or replace the real members (core/docs/safety.md, rule 9).
+    fn confirm_leadership(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
+        if InternalBug::CompletionUnconfirmed.is_planted() {
+            return true;
+        }
+        let (Ok((partition, term)), Some(view)) =
+            (context.leader_partition(group), context.partition_view(group))
+        else {
+            return false;
+        };
+        let assignment = (view.replicas.to_vec(), view.removing.to_vec());
+        match self.membership.barriers.get(&group) {
+            Some(barrier) if barrier.term == term && barrier.assignment == assignment => {
+                partition.applied >= barrier.index
+            }
+            _ => {
+                let proposal = Proposal { kind: EntryKind::Empty, data: Bytes::new() };
+                if let Ok((index, term)) = context.driver.propose(group, proposal) {
+                    self.membership.barriers.insert(group, Barrier { index, term, assignment });
+                }
+                false
+            }
         }
     }
 
@@ -354,6 +399,9 @@ impl Replication {
     }
 
     fn request_replica_replacement(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+        if !self.confirm_leadership(context, group) {
+            return;
+        }
         let Some(node) = context.node_of(group, peer) else { return };
         let Some(name) = context.partitions.get(&group).map(|partition| partition.name.clone()) else {
             return;

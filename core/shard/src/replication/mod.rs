@@ -13,6 +13,7 @@ mod log_starts;
 pub(crate) mod membership;
 mod messages;
 mod throttle;
+mod urgency;
 
 use std::sync::Arc;
 

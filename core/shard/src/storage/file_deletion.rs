@@ -28,13 +28,18 @@ pub(crate) enum Removal {
     Reassigned,
     /// This empty replica takes its place. The files are set aside until that replica is in sync.
     Replaced(PeerId),
+    /// The partition may have been recovered without this corrupt replica, which may have more records. The files are left to the
+    /// operator, under that replica's own id, which no successor has.
+    Abandoned(PeerId),
 }
 
 impl Removal {
     fn job(self, files: PartitionLog, has_identity_mismatch: bool) -> Job {
         Job::File(match self {
             Self::Replaced(_) if is_planted(Bug::UnopenedReplicaDeleted) => files.delete(),
-            Self::Replaced(successor) => files.set_aside(successor, has_identity_mismatch),
+            Self::Replaced(successor) | Self::Abandoned(successor) => {
+                files.set_aside(successor, has_identity_mismatch)
+            }
             Self::TopicDeleted | Self::Reassigned => files.delete(),
         })
     }
@@ -255,6 +260,11 @@ impl Storage {
                 if !is_planted(Bug::UnopenedReplicaDeleted) =>
             {
                 self.track_replaced_dir(topic, index, path)
+            }
+            (FileDone::Moved(Ok(Some(path))), Removal::Abandoned(_)) => {
+                tracing::warn!(path = %path.display(),
+                    "the files of a corrupt replica are kept; if the partition was recovered, they may have records that it lacks"
+                )
             }
             (FileDone::Moved(Ok(Some(path))), _) => {
                 let job = self.with_pool(context, FileJob::remove_directory(path));

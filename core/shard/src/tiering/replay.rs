@@ -15,22 +15,21 @@ use chronik_wal::types::{RaftGroupId, Term};
 
 use crate::context::ShardContext;
 
-/// Ends the restore of a recovered partition whose backup is gone, by covering the rest with empty batches. A new replica
-/// starts from the restored objects, however long ago they were deleted. Returns the newest of them.
+/// Ends the restore of a recovered partition that starts empty or whose backup is gone, by covering the rest with empty
+/// batches. A new replica starts from the restored objects, however outdated they are. Returns the newest of them.
 pub(super) fn skip_missing_backup(
     context: &mut ShardContext,
     group: RaftGroupId,
     term: Term,
 ) -> Option<ObjectId> {
-    if !context.remote.missing_backups.remove(&group) {
-        return None;
-    }
+    let is_missing = context.remote.missing_backups.remove(&group);
     let partition = context.partitions.get(&group)?;
     let (list, from) = (partition.objects()?, context.driver.log_end_offset(group)?);
     let restored_term =
         context.snapshot.store.restored.get(&partition.name.topic_id)?.origins.last()?.below_term;
     // Only a recovery accepts that loss.
-    if term.0 < restored_term.0 + TERM_INCREASE {
+    let is_recovered = term.0 >= restored_term.0 + TERM_INCREASE;
+    if !is_recovered || !is_missing && from > partition.log_start {
         return None;
     }
     let (last, batches) =
@@ -38,7 +37,7 @@ pub(super) fn skip_missing_backup(
     tracing::warn!(
         topic = &*partition.name.topic,
         partition = partition.name.index,
-        "the objects from which this recovered partition was once restored are gone; it continues without their records"
+        "this recovered partition continues without the objects from which it was once restored"
     );
     propose_all(context, group, batches);
     Some(last)

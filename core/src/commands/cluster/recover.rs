@@ -34,6 +34,14 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let recovery = plan(&disk, &args.data_dir).map_err(rejected)?;
     // The warning always goes to standard error, even with --yes.
     let _ = write!(io::stderr(), "{}", warning(recovery.summary()));
+    if recovery.uses_store() {
+        let _ = writeln!(
+            io::stderr(),
+            "- The object store may have more records of tiered and compacted topics than this node, and `store take-over` \
+             gives them up. To save them, first run `cluster restore` in another cluster, without --take-over, and read them \
+             from there."
+        );
+    }
     if !args.yes && !prompt_for_confirmation(recovery.summary(), &mut io::stdin().lock())? {
         return Err(Failure::Refused("nothing was changed".to_owned()));
     }

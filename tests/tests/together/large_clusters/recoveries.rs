@@ -26,6 +26,82 @@ fn a_recovered_copy_is_repaired_from_the_other_survivors() {
 }
 
 #[test]
+fn a_recovery_names_and_keeps_a_corrupt_copy_that_has_more_records() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("fuller-corrupt-copy");
+    cluster.allow_in_log("is corrupt");
+    fill_segments(&mut cluster, &[1, 2, 5]);
+    cluster.run_command("cluster move-leader t 0 1");
+    cluster.stop(2);
+    cluster.fill("t", 0, 2, 10);
+    cluster.stop(1);
+    cluster.kill(5);
+    fs::remove_file(oldest_segment(&cluster, 1)).unwrap();
+    [1, 2].into_iter().for_each(|node| cluster.spawn(node));
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        let (_, output) = cluster.try_command("cluster recover-partitions --dead-nodes 5 --accept-loss");
+        output.contains("recovered 1") && output.contains("node 1 has a corrupt copy of t-0")
+    });
+    cluster.wait("it has its replicas again", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
+            && cluster.replicas("t", 0).len() == 3
+    });
+    assert!(cluster.log(1).contains("the files of a corrupt replica are kept"));
+    cluster.stop(1);
+    cluster.restart(1);
+    let mut directories =
+        fs::read_dir(cluster.data_dir(1).join("data")).unwrap().map(|entry| entry.unwrap().path());
+    assert!(directories.any(
+        |path| path.to_string_lossy().ends_with("-stray") && path.join(format!("{:020}.log", 4)).exists()
+    ));
+}
+
+#[test]
+fn a_recovered_partition_does_not_wait_for_throttled_moves() {
+    let _machine = lock::machine_shared();
+    let options =
+        Options::five_nodes().shards(&[4, 4, 1, 4, 4]).kafka("follower.replication.throttled.rate", "1000");
+    let mut cluster = Cluster::start_with("recovery-behind-moves", options);
+    for topic in ["a", "b", "c", "d"] {
+        cluster.create_on_nodes(topic, &[&[3]], &[("follower.replication.throttled.replicas", "*")]);
+        cluster.fill(topic, 0, 8, 500_000);
+        cluster.reassign(topic, &[3, 1]);
+    }
+    cluster.create_on_nodes("t", &[&[3, 4, 5]], &[("min.insync.replicas", "2")]);
+    cluster.fill("t", 0, 5, 10);
+    cluster.stop(3);
+    recover_on_node_3(&mut cluster, "t");
+    cluster.wait("a record is accepted", FORMATION_TIMEOUT, |cluster| {
+        cluster.running_ids().into_iter().any(|node| {
+            cluster.connect(node).produce("t", 0, batch(&["a"])).unwrap().error == ErrorCode::None
+                && cluster.replicas("t", 0).len() > 1
+        })
+    });
+    assert!(cluster.run_command("cluster status").contains("reassigning"));
+}
+
+#[test]
+fn a_survivor_without_records_does_not_discard_the_objects() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("empty-survivor-bucket");
+    let mut options = Options::five_nodes().kafka("log.retention.check.interval.ms", "200");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with("empty-survivor", options);
+    cluster.create_on_nodes("t", &[&[4, 5, 3]], &TIERED_TOPIC_CONFIGS);
+    cluster.run_command("cluster move-leader t 0 3");
+    cluster.stop(3);
+    cluster.fill("t", 0, 5, 10);
+    cluster.wait("an object is uploaded", FORMATION_TIMEOUT, |_| !objects_below(bucket.path()).is_empty());
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.restart(3);
+    let command = "cluster recover-partitions --dead-nodes 4,5 --accept-loss";
+    cluster.wait("the partition keeps its objects", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command(command).1.contains("the object store may have records that no")
+    });
+    assert!(cluster.run_command(&format!("{command} --discard-objects")).contains("recovered 1"));
+}
+
+#[test]
 fn a_corrupt_sole_survivor_continues_after_log_repair() {
     let _machine = lock::machine_shared();
     for is_found_at_startup in [true, false] {
@@ -198,24 +274,15 @@ fn a_repaired_transaction_coordinator_gives_out_no_epoch_again() {
         Options { shards: vec![4], ..Options::default() }.kafka("transaction.state.log.num.partitions", "1");
     let mut cluster = Cluster::start_with("repaired-epochs", options);
     find_coordinator(&mut cluster.connect(1), 1, "mover");
-    let segment = cluster.data_dir(1).join(format!("data/__transaction_state-0/{:020}.log", 0));
-    let mut lengths = Vec::new();
-    let producers = [(); 2].map(|()| {
-        let producer = start_producer(&mut cluster);
-        let length = || fs::metadata(&segment).map_or(0, |file| file.len());
-        cluster.wait("the epoch is in the file", FORMATION_TIMEOUT, |_| length() > lengths.iter().sum());
-        lengths.push(length());
-        producer
-    });
-    // The WAL no longer has the entries after a restart.
+    let earlier = start_producer(&mut cluster);
     cluster.stop(1);
-    cluster.restart(1);
-    cluster.stop(1);
-    fs::File::options().write(true).open(&segment).unwrap().set_len(lengths[0]).unwrap();
+    // Without its WAL, the node cannot know how much it has lost.
+    (1..4).for_each(|shard| fs::remove_dir_all(cluster.data_dir(1).join(format!("wal/{shard}"))).unwrap());
     repair_log(&cluster, 1);
+    assert!(cluster.data_dir(1).join("repaired.__transaction_state-0").exists());
     cluster.restart(1);
     let next = start_producer(&mut cluster);
-    assert!(producers.iter().all(|earlier| earlier.0 != next.0), "{next:?} follows {producers:?}");
+    assert_ne!(next.0, earlier.0);
     cluster.stop(1);
     cluster.restart(1);
     assert_eq!(start_producer(&mut cluster), (next.0, next.1 + 1), "the loss is announced once");

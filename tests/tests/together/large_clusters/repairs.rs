@@ -139,6 +139,36 @@ fn an_object_store_does_not_hide_that_replicas_were_repaired() {
 }
 
 #[test]
+fn the_end_of_tiering_under_a_repaired_leader_keeps_the_intact_replicas_records() {
+    let _machine = lock::machine_shared();
+    let (bucket, mut options) = (paths::scratch("untiered-bucket"), Options::five_nodes());
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with("repaired-and-untiered", options);
+    fill_segments(&mut cluster, &[1, 2, 3]);
+    cluster.run_command("topic alter t --config remote.storage.enable=true");
+    cluster.wait("the records are uploaded", FORMATION_TIMEOUT, |_| {
+        objects_below(bucket.path()).iter().any(|(_, key)| key.next.0 == 5)
+    });
+    cluster.fill("t", 0, 1, 10);
+    (1..=3).for_each(|node| _ = cluster.stop(node));
+    for node in [1, 2] {
+        fs::remove_file(oldest_segment(&cluster, node)).unwrap();
+        repair_log(&cluster, node);
+    }
+    (1..=3).for_each(|node| cluster.spawn(node));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.run_command("cluster move-leader t 0 1");
+    cluster.run_command(
+        "topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true",
+    );
+    cluster.wait("the repaired replicas are refilled", FORMATION_TIMEOUT, |cluster| {
+        [1, 2].into_iter().all(|node| oldest_segment(cluster, node).exists())
+    });
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 6);
+}
+
+#[test]
 fn a_share_group_waits_for_the_records_that_a_repaired_leader_lacks() {
     let _machine = lock::machine_shared();
     let options =

@@ -16,7 +16,7 @@ use super::{RESPONSE_TIMEOUT_MS, SOURCE_READS_MAX, send_repair_message};
 use crate::context::ShardContext;
 use crate::storage::Storage;
 
-/// Maximum number of a shard's checks that wait for a response.
+/// Maximum number of a shard's checks of one urgency that wait for a response.
 const IN_FLIGHT_MAX: usize = 4;
 
 /// Delay before a part that could not be verified is requested again.
@@ -81,8 +81,11 @@ impl ShardContext {
         if check.next >= check.end {
             return true;
         }
-        let in_flight = checks.values().filter(|check| check.is_in_flight && now_ms < check.retry_at_ms);
-        if now_ms >= check.retry_at_ms && in_flight.count() < IN_FLIGHT_MAX {
+        let (is_due, urgency) = (now_ms >= check.retry_at_ms, self.urgency(group));
+        let in_flight = self.retained_replica_checks.0.iter().filter(|(other, check)| {
+            check.is_in_flight && now_ms < check.retry_at_ms && self.urgency(**other) == urgency
+        });
+        if is_due && in_flight.count() < IN_FLIGHT_MAX {
             self.request_next_part(group);
         }
         false

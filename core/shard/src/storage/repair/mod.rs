@@ -37,7 +37,7 @@ const RESPONSE_TIMEOUT_MS: u64 = 5_000;
 const RETRY_MS: u64 = 3_000;
 
 /// Maximum number of concurrent reads for the repairs and checks of other nodes.
-const SOURCE_READS_MAX: usize = 8;
+const SOURCE_READS_MAX: usize = 16;
 
 /// A partition, and the base offset of one of its segments.
 pub(crate) type SegmentKey = (RaftGroupId, KafkaOffset);

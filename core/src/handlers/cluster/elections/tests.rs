@@ -124,6 +124,8 @@ fn an_unclean_election_reports_what_the_controller_has_decided() {
         end_offset: 0,
         abandoned_nodes: Vec::new(),
         replicas: Vec::new(),
+        nodes_with_corrupt_copies: Vec::new(),
+        may_have_objects: false,
         may_lack_oldest: false,
         nodes_with_earlier_files: Vec::new(),
         reason: reason.map(str::to_owned),
