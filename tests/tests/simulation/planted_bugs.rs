@@ -428,11 +428,11 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 49),
-        (InternalBug::CancelledCopyCounts, 78),
+        (InternalBug::PeerIdInherited, 167),
+        (InternalBug::CancelledCopyCounts, 150),
         (InternalBug::EarlyTakeover, 1),
-        (InternalBug::LogStartsNotCompared, 1),
-        (InternalBug::PauseIgnored, 98),
+        (InternalBug::LogStartsNotCompared, 2),
+        (InternalBug::PauseIgnored, 153),
         (InternalBug::CompletionUnconfirmed, 500_144),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);

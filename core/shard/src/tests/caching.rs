@@ -173,7 +173,13 @@ fn after_a_membership_change_every_voter_syncs_one_batch_first() {
     let (mut cluster, group, leader) = cluster_with_one_record(&[CACHING_ON]);
     let retained_node = cluster.other_running_nodes(leader)[0];
     reassign(&mut cluster, &[leader, retained_node]);
-    cluster.advance(1_000);
+    // The batch must precede the entry with which the leader confirms the end of the reassignment.
+    let has_changed = |cluster: &mut Cluster| {
+        cluster.advance(1);
+        cluster[leader].shard.context.voter_count(group) == 2
+    };
+    assert!((0..1_000).any(|_| has_changed(&mut cluster)));
+    cluster.advance(10);
     set_disks_stalled(&mut cluster, true);
     assert!(!try_produce_immediately(&mut cluster, leader, group, Acks::All));
     set_disks_stalled(&mut cluster, false);

@@ -194,7 +194,7 @@ impl Harness {
 /// Returns the fetch result of a partition that ends at offset 9.
 fn fetch_outcome(item: &FetchItem) -> FetchOutcome {
     let mut outcome = FetchOutcome::rejected(ErrorCode::None);
-    outcome.high_watermark = KafkaOffset(9);
+    (outcome.log_start_offset, outcome.high_watermark) = (KafkaOffset(0), KafkaOffset(9));
     outcome.records.extend((item.offset < outcome.high_watermark).then(|| Bytes::from_static(b"secret")));
     outcome
 }
