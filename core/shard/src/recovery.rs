@@ -45,6 +45,14 @@ impl ShardContext {
         recovery.is_some_and(|recovery| recovery.source.is_some())
     }
 
+    /// Returns whether a recovery has chosen the local replica, and could still continue from another one.
+    fn has_other_choice(&self, group: RaftGroupId) -> bool {
+        let recovery = self.partition_key(group).and_then(|key| self.snapshot.awaited_recovery(key));
+        recovery.zip(self.driver.state(group)).is_some_and(|(recovery, state)| {
+            recovery.peer == state.peer && recovery.has_survivor_besides(self.node)
+        })
+    }
+
     /// Returns the other nodes that are up and have an earlier member of a partition that is being recovered. They can
     /// repair the chosen copy.
     pub(crate) fn surviving_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
@@ -117,6 +125,11 @@ impl Shard {
             ReplicaMessage::Describe { .. } if !self.context.is_registered(&self.context.snapshot) => {}
             ReplicaMessage::Describe { inspection, without } => {
                 let mut status = self.context.replica_status(group, without);
+                if self.storage.repairs.has_unrepairable_segment(group)
+                    && self.context.has_other_choice(group)
+                {
+                    status = ReplicaStatus::Corrupt;
+                }
                 if let ReplicaStatus::Intact(report) = &mut status {
                     report.has_earlier_files = self.storage.has_replaced_dir(group);
                     if self.storage.repairs.has_corrupt_segment(group) {

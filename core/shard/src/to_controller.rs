@@ -23,6 +23,14 @@ impl Shard {
         }
     }
 
+    /// Makes a node without metadata wait this long before it forms a cluster. Call it first. Internal.
+    #[doc(hidden)]
+    pub fn delay_formation(&mut self, length_ms: u64) {
+        if let Some(controller) = &mut self.controller {
+            controller.formation_delay.length_ms = length_ms;
+        }
+    }
+
     /// Forms or joins a cluster, unless this node is already a member of one. Called once, after the shard is
     /// opened. Has no effect except on shard 0.
     ///

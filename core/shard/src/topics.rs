@@ -188,9 +188,10 @@ impl Shard {
         }
         // Any local data belongs to a replica that was removed or has lost its log.
         let context = &self.context;
-        let lost_files_peer =
-            context.lost_files.get(&group).and(context.driver.state(group)).map(|state| state.peer);
-        let corrupt_peer = context.corrupt.get(&group).map(|corrupt| corrupt.peer).or(lost_files_peer);
+        let is_corrupt =
+            context.lost_files.contains_key(&group) || self.storage.repairs.has_unrepairable_segment(group);
+        let running_peer = context.driver.state(group).filter(|_| is_corrupt).map(|state| state.peer);
+        let corrupt_peer = context.corrupt.get(&group).map(|corrupt| corrupt.peer).or(running_peer);
         // A recovery may have ended by the time that this node learns of the removal.
         let may_have_been_recovered = own_peer.is_none() || context.snapshot.recovery(key).is_some();
         let removal = match corrupt_peer.filter(|_| may_have_been_recovered) {

@@ -87,9 +87,19 @@ impl ShardStart {
     /// # Errors
     /// If the disk fails or the state of a Raft group is inconsistent.
     pub fn open(self, disk: &dyn Disk) -> Result<Shard, OpenError> {
+        self.open_with_formation_delay(disk, 0)
+    }
+
+    /// Like [`Self::open`], but waits for the members of an existing cluster before it forms a new one.
+    pub(super) fn open_with_formation_delay(
+        self,
+        disk: &dyn Disk,
+        delay_ms: u64,
+    ) -> Result<Shard, OpenError> {
         // Running out of file descriptors must not be mistaken for corruption.
         let disk = &RetryOnEmfile(disk);
         let mut shard = Shard::open(disk, &self.seed, self.recovered, self.snapshot, self.metadata)?;
+        shard.delay_formation(delay_ms);
         shard.form_or_join_cluster(&self.peers)?;
         Ok(shard)
     }

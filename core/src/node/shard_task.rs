@@ -151,7 +151,11 @@ impl ShardTask {
         let config = &first_snapshot.config;
         // The mark of a corrupt WAL stays as it is, so that the operator can put an intact copy back.
         let wal_to_mark = start.recovered.damage.is_empty().then_some(&params.wal);
-        let shard = Rc::new(RefCell::new(start.open(&*disk).map_err(error_to_string)?));
+        // A node without an address for other nodes has never been a member of a larger cluster.
+        let delay_ms = if network.is_some() { FORMATION_DELAY_MS } else { 0 };
+        let shard = Rc::new(RefCell::new(
+            start.open_with_formation_delay(&*disk, delay_ms).map_err(error_to_string)?,
+        ));
         if params.shard.0 == 0 {
             let repaired = super::repaired::list(&*disk, &params.data_dir).map_err(error_to_string)?;
             shard.borrow_mut().announce_repairs(repaired);
@@ -251,6 +255,9 @@ impl ShardTask {
         Ok(())
     }
 }
+
+/// Time for which a node waits before it forms a new cluster. The members of an existing one dial it twice a second.
+const FORMATION_DELAY_MS: u64 = 1_500;
 
 /// Marks the data directory as an outdated copy and exits the process. The last log line explains the fix.
 fn exit_outdated(disk: &dyn Disk, data_dir: &Path, reason: &str) -> ! {

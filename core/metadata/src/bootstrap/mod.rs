@@ -161,6 +161,22 @@ impl Bootstrap {
         all.filter(|peer| *peer != self.node).collect()
     }
 
+    /// Also polls a node that has connected although the peer list lacks it. It may be a member of the cluster to which this
+    /// node belonged before it lost its disk. Internal.
+    #[doc(hidden)]
+    pub fn discover(&mut self, node: NodeId) {
+        if self.discovered_nodes.len() < DISCOVERED_NODES_MAX {
+            self.discovered_nodes.insert(node);
+        }
+    }
+
+    /// Returns whether a node has reported its status. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_status_of(&self, node: NodeId) -> bool {
+        self.statuses.contains_key(&node)
+    }
+
     /// Records the status reported by another node.
     pub fn on_status(&mut self, from: NodeId, node_status: NodeBootstrapStatus, now_ms: u64) {
         // Ignore a status whose node id is not the sender's.

@@ -128,6 +128,7 @@ impl Controller {
                     if result.action == RecoveryAction::AwaitsRepair
                         && evidence.awaited.is_some_and(|earlier| {
                             earlier.source.is_some()
+                                && !earlier.has_survivor_besides(node)
                                 && one.partition.target().iter().all(|one| one.node == node)
                         }) => {}
                 Some(_) if result.action == RecoveryAction::KeepRepaired => {

@@ -67,6 +67,12 @@ impl Recovery {
         self.is_refilling && self.survivors.is_empty()
     }
 
+    /// Returns whether another node has a copy that the partition could continue from.
+    #[must_use]
+    pub fn has_survivor_besides(&self, node: NodeId) -> bool {
+        self.survivors.iter().any(|survivor| survivor.node != node)
+    }
+
     /// Returns the survivors that are kept while a partition has these replicas. An operator may have assigned a new
     /// replica to the node of one.
     pub(crate) fn kept_survivors<'a>(

@@ -26,9 +26,24 @@ use crate::open::OpenError;
 /// Delay before the other nodes are polled again after this node has learned something new.
 const REPOLL_DELAY_MS: u64 = 20;
 
+/// The wait before a new cluster is formed, in which the members of an existing one can connect (core/docs/safety.md,
+/// rule 18).
+#[derive(Debug, Default)]
+pub(crate) struct FormationDelay {
+    pub(crate) length_ms: u64,
+    /// Set when the node could first have formed a cluster.
+    end_ms: Option<u64>,
+}
+
+impl FormationDelay {
+    fn has_ended(&mut self, now_ms: u64) -> bool {
+        now_ms >= *self.end_ms.get_or_insert(now_ms + self.length_ms)
+    }
+}
+
 impl ControllerHost {
     /// Forms or joins a cluster, unless this node is already a member of one. If `peers` lists no other node,
-    /// a single-node cluster is formed immediately. Otherwise the node waits until the listed nodes have
+    /// and there is no [`FormationDelay`], a single-node cluster is formed immediately. Otherwise the node waits until the listed nodes have
     /// responded.
     ///
     /// # Errors
@@ -41,7 +56,7 @@ impl ControllerHost {
         let (node, directory) = (context.node, Uuid::from_bytes(context.directory_id));
         if context.driver.contains(RaftGroupId::METADATA) {
             self.update_metadata_members(context);
-        } else if peers.iter().all(|peer| *peer == node) {
+        } else if peers.iter().all(|peer| *peer == node) && self.formation_delay.length_ms == 0 {
             let initial_voter = MetadataReplica { node, peer: PeerId(1), directory };
             let replicas = MetadataReplicas { replicas: vec![initial_voter], ..MetadataReplicas::default() };
             self.create_metadata_group(context, initial_voter.peer, replicas)?;
@@ -54,7 +69,10 @@ impl ControllerHost {
 
     /// Polls the other nodes for their bootstrap state, and acts on the responses so far.
     pub(crate) fn bootstrap(&mut self, context: &mut ShardContext) {
-        let Some(bootstrap) = &self.bootstrap else { return };
+        let Some(bootstrap) = &mut self.bootstrap else { return };
+        if self.formation_delay.length_ms > 0 {
+            context.nodes_up.iter().for_each(|node| bootstrap.discover(*node));
+        }
         let body = encode_request(&ForwardRequest::Hello { raft: self.local_broker.raft.clone() });
         let requested: Vec<NodeId> = bootstrap.others().intersection(&context.nodes_up).copied().collect();
         for node in requested {
@@ -80,6 +98,15 @@ impl ControllerHost {
                     None => self.report_join_status(context, "this node is joining its cluster", false),
                 }
                 return self.register(context);
+            }
+            Decision::Form { .. }
+                if !self.formation_delay.has_ended(now_ms)
+                    || self.formation_delay.length_ms > 0
+                        && !context.nodes_up.iter().all(|node| bootstrap.has_status_of(*node)) =>
+            {
+                let reason =
+                    "the cluster is not formed yet: waiting for the nodes of an existing one to connect";
+                return self.report_join_status(context, reason, false);
             }
             Decision::Form { peer, founders: initial_voters } => {
                 tracing::info!(peer = peer.0, members = initial_voters.len(), "forming the metadata quorum");

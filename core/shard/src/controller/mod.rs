@@ -131,6 +131,7 @@ pub struct ControllerHost {
     pub(super) freshness: Arc<Freshness>,
     /// Present until this node has a replica of the metadata Raft group.
     pub(super) bootstrap: Option<Bootstrap>,
+    pub(super) formation_delay: formation::FormationDelay,
     /// The node that reported that this node was removed from the cluster. Never reset, because the report is
     /// based on committed metadata.
     pub(super) removal_reported_by: Option<NodeId>,
@@ -180,6 +181,7 @@ impl ControllerHost {
             freshness_check: None,
             freshness: Arc::default(),
             bootstrap: None,
+            formation_delay: formation::FormationDelay::default(),
             removal_reported_by: None,
             blocked_reason: None,
             join_error_logged_at_ms: None,

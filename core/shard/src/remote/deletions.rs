@@ -86,8 +86,14 @@ impl ShardContext {
             || restarted_ms.is_some_and(|since_ms| is_within(since_ms, RESTART_GRACE_MS))
     }
 
-    /// Sends a deletion whose check has succeeded. Gives it back during a grace period.
+    /// Sends a deletion whose check has succeeded. Gives it back during a grace period, and if a recovery may
+    /// have reused the offsets that it takes for garbage.
     pub(crate) fn send_deletion(&mut self, deletion: Deletion) -> Option<Deletion> {
+        if matches!(deletion.reason, DeletionReason::Garbage(_))
+            && (self.pause.is_metadata_stale() || self.leader_term(deletion.group).is_err())
+        {
+            return Some(deletion);
+        }
         if matches!(deletion.reason, DeletionReason::Garbage(_) | DeletionReason::TopicDeleted)
             && self.is_in_grace_period(&deletion.path)
         {

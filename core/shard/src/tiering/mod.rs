@@ -188,8 +188,14 @@ impl Tiering {
     }
 
     fn run_leader_tasks(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        // The partition may have been recovered elsewhere, where its offsets and objects now hold other records.
+        if context.pause.is_metadata_stale() {
+            return;
+        }
         let term = match (context.driver.leadership(group), context.partitions.get(&group)) {
-            (Some(Leadership::Leader { term }), Some(partition)) if is_tiered(context, partition) => {
+            (Some(Leadership::Leader { term }), Some(partition))
+                if is_tiered(context, partition) && !context.is_frozen(group) =>
+            {
                 Some(term)
             }
             _ => None,

@@ -338,9 +338,12 @@ impl<'a> Repair<'a> {
                 if let Some(prefix) =
                     self.partition_prefix(shard, topic, &partition_id, local_replica.peer)?
                 {
-                    // Nothing has been copied from the replica that a recovery has chosen, and its earlier votes are void.
+                    // Nothing has been copied from the replica that a recovery has chosen, and its earlier votes are void. While
+                    // another copy survives, a second recovery loses less than a repair.
                     let recovery = snapshot.awaited_recovery(PartitionKey(topic.id, index));
-                    let is_chosen = recovery.is_some_and(|recovery| recovery.peer == local_replica.peer);
+                    let is_chosen = recovery.is_some_and(|recovery| {
+                        recovery.peer == local_replica.peer && !recovery.has_survivor_besides(identity.node)
+                    });
                     self.report_if_corrupt(
                         shard,
                         partition_id,

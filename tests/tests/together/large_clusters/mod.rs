@@ -107,6 +107,31 @@ fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
 }
 
 #[test]
+fn the_first_nodes_of_a_grown_cluster_form_no_second_one_without_their_disks() {
+    let _machine = lock::machine_shared();
+    for first_count in [1, 2] {
+        let options = Options::default().shards(&vec![4; first_count as usize]);
+        let mut cluster = Cluster::start_with("grown-cluster", options);
+        for _ in first_count..5 {
+            let node = cluster.add_node(&Options::default().shards(&[4]));
+            cluster.run_command(&format!("cluster add {node} --timeout 40"));
+        }
+        cluster.create_on_nodes("t", &[&[1, 4, 5]], &[]);
+        cluster.fill("t", 0, 10, 10);
+        (1..=first_count).for_each(|node| cluster.kill(node));
+        for node in 1..=first_count {
+            cluster.wipe(node);
+            cluster.spawn(node);
+        }
+        cluster.wait("node 1 is in the old cluster", FORMATION_TIMEOUT, |cluster| {
+            cluster.view(1).is_some_and(|view| view.brokers.len() == 5 && view.topics.contains_key("t"))
+        });
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        assert_eq!(cluster.readable("t"), 10);
+    }
+}
+
+#[test]
 fn a_paused_leader_that_reaches_no_controller_transfers_its_leadership() {
     let _machine = lock::machine_shared();
     let mut cluster = start("pause-without-controller");

@@ -26,6 +26,36 @@ fn a_recovered_copy_is_repaired_from_the_other_survivors() {
 }
 
 #[test]
+fn a_chosen_copy_that_cannot_be_repaired_gives_way_to_an_intact_survivor() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("unrepairable-choice");
+    ["reading a segment failed", "cannot be repaired"]
+        .into_iter()
+        .for_each(|error| cluster.allow_in_log(error));
+    fill_segments(&mut cluster, &[1, 2, 4, 5]);
+    cluster.run_command("cluster move-leader t 0 1");
+    cluster.stop(2);
+    (0..2).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    let segment = |cluster: &Cluster, offset| cluster.data_dir(1).join(format!("data/t-0/{offset:020}.log"));
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| segment(cluster, 6).exists());
+    cluster.stop(1);
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    // Node 2 has never had this record.
+    fs::File::options().write(true).open(segment(&cluster, 5)).unwrap().write_all_at(b"y", 300_000).unwrap();
+    [1, 2].into_iter().for_each(|node| cluster.spawn(node));
+    for kept in ["offsets 0..7", "offsets 0..5"] {
+        cluster.wait(kept, FORMATION_TIMEOUT, |cluster| {
+            cluster.try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss").1.contains(kept)
+        });
+    }
+    cluster.wait("it has its replicas again", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(1).contains("the files of a corrupt replica are kept")
+            && cluster.view(1).is_some_and(|view| view.topics["t"][&0].isr.contains(&1))
+    });
+    assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
 fn a_recovery_names_and_keeps_a_corrupt_copy_that_has_more_records() {
     let _machine = lock::machine_shared();
     let mut cluster = start("fuller-corrupt-copy");
@@ -78,6 +108,33 @@ fn a_recovered_partition_does_not_wait_for_throttled_moves() {
         })
     });
     assert!(cluster.run_command("cluster status").contains("reassigning"));
+}
+
+#[test]
+fn a_given_up_node_that_resumes_deletes_no_object_of_the_recovered_partition() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("resumed-sweep-bucket");
+    let mut options = Options::five_nodes().kafka("log.retention.check.interval.ms", "200");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with("resumed-sweep", options);
+    cluster.create_on_nodes("t", &[&[4]], &TIERED_TOPIC_CONFIGS);
+    cluster.run_command("topic alter t --config file.delete.delay.ms=4000");
+    cluster.fill("t", 0, 20, 10);
+    wait_until_remote(&mut cluster.connect(4), "t", 0);
+    // The sweep of these offsets becomes due during the pause.
+    delete_records(&mut cluster.connect(4), "t", 20);
+    cluster.pause(4);
+    let command = "cluster recover-partitions --dead-nodes 4 --accept-loss --discard-objects";
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command(command).1.contains("recovered 1")
+    });
+    cluster.fill("t", 0, 5, 10);
+    let has_new_object = || objects_below(bucket.path()).iter().any(|(_, key)| key.next.0 == 5);
+    cluster.wait("the new records are uploaded", FORMATION_TIMEOUT, |_| has_new_object());
+    cluster.resume(4);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert!(has_new_object());
+    assert_eq!(cluster.readable("t"), 5);
 }
 
 #[test]

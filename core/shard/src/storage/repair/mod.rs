@@ -103,6 +103,10 @@ impl Repairs {
         self.segments_of(group).next().is_some()
     }
 
+    pub(crate) fn has_unrepairable_segment(&self, group: RaftGroupId) -> bool {
+        self.segments_of(group).any(CorruptSegment::is_unrepairable)
+    }
+
     pub(super) fn is_writing(&self, group: RaftGroupId) -> bool {
         self.chunk.is_some_and(|chunk| chunk.key.0 == group && chunk.deadline_ms.is_none())
     }
