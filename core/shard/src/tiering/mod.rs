@@ -227,6 +227,7 @@ impl Tiering {
         let generation = context.generation_of(group);
         // ORDER: a generation's marker must cover all objects of earlier generations, or a restore skips them.
         let may_store_marker = self.ownership_check.may_write()
+            && !context.may_have_been_given_up()
             && !context.may_lack_records(group)
             && !leader_state.uploads.has_upload_before_generation(generation)
             && leader_state.stored_log_start.catch_up(context, group, term);

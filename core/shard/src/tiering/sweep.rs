@@ -63,7 +63,7 @@ impl Sweeper {
         let Some((garbage, at_ms)) = self.next_sweep.as_mut().filter(|(_, at_ms)| *at_ms <= now_ms) else {
             return;
         };
-        if context.awaits_stored_log_start(group, garbage.log_start) {
+        if context.awaits_stored_log_start(group, garbage.log_start) || context.may_have_been_given_up() {
             return;
         }
         self.skipped_directory = None;

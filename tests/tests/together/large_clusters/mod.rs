@@ -110,10 +110,10 @@ fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
 fn the_first_nodes_of_a_grown_cluster_form_no_second_one_without_their_disks() {
     let _machine = lock::machine_shared();
     for first_count in [1, 2] {
-        let options = Options::default().shards(&vec![4; first_count as usize]);
-        let mut cluster = Cluster::start_with("grown-cluster", options);
+        let options = |count| Options { settings: Vec::new(), ..Options::default().shards(&vec![5; count]) };
+        let mut cluster = Cluster::start_with("grown-cluster", options(first_count as usize));
         for _ in first_count..5 {
-            let node = cluster.add_node(&Options::default().shards(&[4]));
+            let node = cluster.add_node(&options(1));
             cluster.run_command(&format!("cluster add {node} --timeout 40"));
         }
         cluster.create_on_nodes("t", &[&[1, 4, 5]], &[]);
