@@ -123,9 +123,10 @@ fn only_a_few_files_delete_data() {
         "shard/src/remote/deletions.rs",
         // `store check --delete-orphans`.
         "src/commands/store/check.rs",
-        // A lock file and an empty marker.
+        // A lock file and empty markers.
         "wal/src/lock.rs",
         "src/node/outdated.rs",
+        "src/node/repaired.rs",
     ];
     let all_sources = [
         "src",

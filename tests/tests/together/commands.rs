@@ -251,7 +251,8 @@ fn check_rejections(shell: &Shell) {
     };
     assert!(text(&mut server).ends_with("did you mean info?\n"));
     let variable = text(server.env(["CHRONIK", "DATADIR"].join("_"), "x"));
-    assert!(variable.ends_with("did you mean CHRONIK_DATA_DIR?\n"), "{variable}");
+    assert!(variable.contains("did you mean CHRONIK_DATA_DIR?\n"), "{variable}");
+    assert!(variable.ends_with("did you mean info?\n"), "both errors are reported: {variable}");
 
     // Lines that cannot be stored are reported, and all other lines are stored.
     shell.run_ok("topic create small --config max.message.bytes=1000");

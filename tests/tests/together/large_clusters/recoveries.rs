@@ -262,6 +262,8 @@ fn a_second_recovery_continues_from_the_copy_that_the_first_has_not_chosen() {
     let mut cluster = Cluster::start_with("second-recovery", options);
     fill_segments(&mut cluster, &[1, 2, 4, 5]);
     cluster.run_command("topic alter t --config follower.replication.throttled.replicas=*");
+    // No throttle applies to a recovered partition that is below its minimum.
+    cluster.run_command("topic alter t --config min.insync.replicas=1");
     let recover = |cluster: &mut Cluster, dead_nodes: &str| {
         cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
             let command = format!("cluster recover-partitions --dead-nodes {dead_nodes} --accept-loss");
