@@ -451,6 +451,9 @@ impl Shard {
 
     /// Handles a node becoming reachable.
     fn node_up(&mut self, node: NodeId) {
+        if self.context.limits.tiering.is_some() && self.context.is_cut_off() {
+            self.context.pause.suspect_missed_recovery();
+        }
         self.replication.node_up(&mut self.context, node);
         self.health.connection_changed(&mut self.context, node);
         self.storage.clear_reported_compacted_offsets();

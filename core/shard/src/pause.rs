@@ -2,7 +2,8 @@
 //! Runs on every shard.
 //!
 //! The other nodes may have given this one up meanwhile, and recovered its partitions. Raft cannot reveal that to a sole
-//! voter, or to a majority that was paused together.
+//! voter, or to a majority that was paused together. A node that was only cut off keeps accepting writes, but leaves the
+//! object store alone in the same way, because the recovered partitions reuse its offsets there (rule 37).
 //!
 //! Invariant: only a metadata request that began after the latest pause ends the doubt. As after a restart, that needs an
 //! active controller. Without one, the shard transfers its leaderships.
@@ -11,6 +12,7 @@ use chronik_wal::planted::InternalBug;
 use chronik_wal::types::{RaftGroupId, ShardId};
 
 use crate::Shard;
+use crate::context::ShardContext;
 use crate::coordinators::MetadataWait;
 
 /// Time without a step that counts as a pause. A running shard steps every second, and no recovery begins before a silent
@@ -21,6 +23,8 @@ const PAUSE_MS: u64 = 2_500;
 pub(crate) struct PauseGuard {
     last_active_ms: Option<u64>,
     is_metadata_stale: bool,
+    /// Whether the metadata must be refreshed before the store is changed. Implied by `is_metadata_stale`.
+    may_have_missed_recovery: bool,
     /// The number of the metadata request in flight.
     request: Option<u64>,
 }
@@ -30,6 +34,26 @@ impl PauseGuard {
     #[inline]
     pub(crate) fn is_metadata_stale(&self) -> bool {
         self.is_metadata_stale
+    }
+
+    /// Stops changes to the store until a metadata request that begins after this call has succeeded.
+    pub(crate) fn suspect_missed_recovery(&mut self) {
+        (self.may_have_missed_recovery, self.request) = (true, None);
+    }
+}
+
+impl ShardContext {
+    /// Returns whether this shard reaches no majority of all nodes.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let nodes = &self.snapshot.brokers;
+        let reached_count =
+            nodes.keys().filter(|node| **node == self.node || self.nodes_up.contains(node)).count();
+        nodes.len() > 1 && 2 * reached_count <= nodes.len()
+    }
+
+    /// Returns whether a recovery that this shard does not know of may have given this node up.
+    pub(crate) fn may_have_been_given_up(&self) -> bool {
+        self.pause.may_have_missed_recovery || self.is_cut_off()
     }
 }
 
@@ -56,14 +80,15 @@ impl Shard {
                 "this node was paused, and accepts writes again once it has reached the active controller"
             );
         }
-        (context.pause.is_metadata_stale, context.pause.request) = (true, None);
-        self.refresh_metadata_after_pause();
+        context.pause.is_metadata_stale = true;
+        context.pause.suspect_missed_recovery();
+        self.refresh_outdated_metadata();
     }
 
     /// Requests the current metadata if it is needed, and no request is in flight.
-    pub(crate) fn refresh_metadata_after_pause(&mut self) {
+    pub(crate) fn refresh_outdated_metadata(&mut self) {
         let context = &mut self.context;
-        if context.pause.is_metadata_stale && context.pause.request.is_none() {
+        if context.pause.may_have_missed_recovery && context.pause.request.is_none() {
             let number = context.allocate_number();
             context.pause.request = Some(number);
             let wait = MetadataWait { shard: context.id, group: RaftGroupId::METADATA, number };
@@ -77,8 +102,9 @@ impl Shard {
         if pause.request.take_if(|number| *number == wait.number).is_none() {
             return;
         }
-        pause.is_metadata_stale = !is_current;
-        if !is_current {
+        pause.may_have_missed_recovery = !is_current;
+        pause.is_metadata_stale &= !is_current;
+        if pause.is_metadata_stale {
             // A replica that was not paused can accept records without a controller.
             let context = &mut self.context;
             for group in Vec::from_iter(context.partitions.keys().copied()) {

@@ -281,7 +281,7 @@ impl Shard {
         self.health.check(&mut self.context);
         self.advance_lost_files();
         self.storage.announce_corruption(&mut self.context);
-        self.refresh_metadata_after_pause();
+        self.refresh_outdated_metadata();
         self.continue_recovered_replicas();
         self.replication.compare_log_starts(&mut self.context);
         let requests = self.replication.request_new_peer_ids(&self.context);

@@ -86,14 +86,6 @@ impl ShardContext {
             || restarted_ms.is_some_and(|since_ms| is_within(since_ms, RESTART_GRACE_MS))
     }
 
-    /// Returns whether this node could have missed a recovery, because it was paused or is cut off from most nodes.
-    pub(crate) fn may_have_been_given_up(&self) -> bool {
-        let nodes = &self.snapshot.brokers;
-        let reached_count =
-            nodes.keys().filter(|node| **node == self.node || self.nodes_up.contains(node)).count();
-        self.pause.is_metadata_stale() || nodes.len() > 1 && 2 * reached_count <= nodes.len()
-    }
-
     /// Sends a deletion whose check has succeeded. Gives it back during a grace period, and if a recovery may
     /// have reused the offsets that it takes for garbage.
     pub(crate) fn send_deletion(&mut self, deletion: Deletion) -> Option<Deletion> {

@@ -9,6 +9,7 @@ use chronik_core_metadata::names::SHARE_STATE;
 use chronik_net_codec::ErrorCode;
 use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
 use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use chronik_wal::tiered::claim::Claim;
 use chronik_wal::tiered::{
     Backup, History, Listing, ObjectKey, Selector, StoreError, StoreRequest, StoreResponse, layout,
 };
@@ -90,8 +91,7 @@ fn name_of(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Returns a node with a topic whose records are all in the store, and whose last segment is also on disk.
-fn tiered_rig() -> (Rig, RaftGroupId) {
+fn tiered_setup() -> Setup {
     let mut setup = Setup::default();
     setup.limits.tiering = Some(TieringLimits {
         object_bytes: 256 << 10,
@@ -104,7 +104,12 @@ fn tiered_rig() -> (Rig, RaftGroupId) {
     setup.configs.insert("remote.log.storage.system.enable".into(), "true".into());
     setup.configs.insert("log.retention.check.interval.ms".into(), "1000".into());
     setup.configs.insert("share.coordinator.state.topic.num.partitions".into(), "1".into());
-    let mut rig = Rig::with_setup(setup);
+    setup
+}
+
+/// Returns a node with a topic whose records are all in the store, and whose last segment is also on disk.
+fn tiered_rig() -> (Rig, RaftGroupId) {
+    let mut rig = Rig::with_setup(tiered_setup());
     rig.advance(2_000);
     let configs = [
         ("remote.storage.enable", "true"),
@@ -375,6 +380,44 @@ fn the_marker_of_a_new_generation_precedes_its_objects() {
         assert_eq!(tiering_offsets(&mut rig, group)[3], RECORDS + 1);
         let first = rig.store.uploaded.iter().find(|path| path.contains(&directory)).unwrap();
         assert!(!holds_records(first), "{is_being_built}: {first}");
+    }
+}
+
+#[test]
+fn a_node_that_may_have_missed_a_recovery_leaves_the_store_alone_until_its_metadata_is_current() {
+    for was_cut_off in [true, false] {
+        let mut cluster = Cluster::with_setup(&tiered_setup());
+        let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[("remote.storage.enable", "true")]);
+        cluster.advance(8_000);
+        let (leader, controller) =
+            (cluster.wait_for_leader(group), cluster.wait_for_leader(RaftGroupId::METADATA));
+        cluster[leader].store.objects = cluster[controller].store.objects.clone();
+        let uploads_a_batch = |cluster: &mut Cluster| {
+            let before = cluster[leader].store.record_objects().count();
+            let batch = batch_of_values(&[b"value"], cluster.now.wall_ms);
+            assert_eq!(cluster.produce(leader, group, batch, Acks::All).error, ErrorCode::None);
+            cluster.advance(20_000);
+            cluster[leader].store.record_objects().count() > before
+        };
+        assert!(uploads_a_batch(&mut cluster));
+
+        cluster.isolate(leader);
+        if was_cut_off {
+            let others = cluster.other_running_nodes(leader).into_iter().map(NodeId);
+            others.clone().for_each(|node| cluster[leader].handle(Event::NodeDown { node, refused: false }));
+            assert!(!uploads_a_batch(&mut cluster));
+            others.for_each(|node| cluster[leader].handle(Event::NodeUp(node)));
+        } else {
+            let path = cluster[leader].shard.context.cluster_path(layout::OWNER);
+            let owner = cluster[leader].store.objects.get_mut(&path).unwrap();
+            let mut claim = Claim::decode(owner).unwrap();
+            claim.generation += 1;
+            *owner = claim.encode();
+            cluster.advance(6_000);
+        }
+        assert!(!uploads_a_batch(&mut cluster), "{was_cut_off}");
+        cluster.heal();
+        assert!(uploads_a_batch(&mut cluster), "{was_cut_off}");
     }
 }
 
