@@ -50,8 +50,16 @@ const TIMEOUT_MIN_MS: u64 = 100;
 pub struct PendingProduce {
     requester: ProduceRequester,
     pending_count: usize,
+    began_ms: u64,
     deadline_ms: u64,
     outcomes: Vec<Option<ProduceOutcome>>,
+}
+
+impl PendingProduce {
+    /// Returns whether more than half of the request's timeout has passed.
+    pub(super) fn is_late(&self, now_ms: u64) -> bool {
+        2 * now_ms > self.began_ms + self.deadline_ms
+    }
 }
 
 /// The sender of a produce request.
@@ -105,10 +113,12 @@ impl ClientRequests {
         slice: ProduceSlice,
     ) {
         let number = context.allocate_number();
-        let deadline_ms = context.now.mono_ms + timeout_ms(&slice);
+        let began_ms = context.now.mono_ms;
+        let deadline_ms = began_ms + timeout_ms(&slice);
         let pending_count = slice.items.len();
         let outcomes = vec![None; pending_count];
-        self.produces.insert(number, PendingProduce { requester, pending_count, deadline_ms, outcomes });
+        self.produces
+            .insert(number, PendingProduce { requester, pending_count, began_ms, deadline_ms, outcomes });
         context.set_timer(deadline_ms, Timer::Produce(number));
         let items = (0..).zip(slice.items).collect();
         self.stalled.push_back(StalledProduce { slice: number, acks: slice.acks, items });

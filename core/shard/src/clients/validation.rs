@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{
     BatchError, ProduceLimits, is_slow_to_read, peek, set_max_timestamp, validate_produced,
 };
@@ -212,14 +213,9 @@ impl ClientRequests {
 
     /// Also called once per step, because the queue may be waiting for capacity.
     pub(crate) fn start_next_validation(&mut self, context: &mut ShardContext) {
+        self.drop_late_batches(context);
         let queue = &mut self.validation;
         if queue.is_overdrawn {
-            while queue.waiting.front().is_some_and(|(batch, _)| !self.produces.contains_key(&batch.slice))
-                && let Some((batch, checks)) = queue.waiting.pop_front()
-            {
-                queue.finish_batch(context, batch.item.group, checks.charged_bytes(&batch.item.records));
-                context.expect_sequence_gaps(batch.item.group);
-            }
             // The queue's own charge is left out, because only a job can free it.
             context.memory.validating_bytes -= queue.charged_bytes;
             queue.is_overdrawn = !context.has_capacity(0);
@@ -230,6 +226,31 @@ impl ClientRequests {
         }
         if let Some(job) = self.validation.next_job() {
             context.start_job(JobOwner::Validation, Job::Open(job));
+        }
+    }
+
+    /// Drops the oldest batches if they have timed out, or are likely to while others wait. An overloaded queue would
+    /// otherwise convert only batches whose requests end before they are committed.
+    fn drop_late_batches(&mut self, context: &mut ShardContext) {
+        loop {
+            let has_backlog = self.validation.waiting.len() > 1;
+            let is_late = |(batch, checks): &(WaitingBatch, Checks)| {
+                self.produces.get(&batch.slice).is_none_or(|request| {
+                    has_backlog && checks.target_codec.is_some() && request.is_late(context.now.mono_ms)
+                })
+            };
+            if !self.validation.waiting.front().is_some_and(is_late) {
+                return;
+            }
+            let Some((batch, checks)) = self.validation.waiting.pop_front() else { return };
+            self.validation.finish_batch(
+                context,
+                batch.item.group,
+                checks.charged_bytes(&batch.item.records),
+            );
+            context.expect_sequence_gaps(batch.item.group);
+            let outcome = ProduceOutcome::rejected(ErrorCode::RequestTimedOut);
+            self.complete_item(context, batch.slice, batch.index, outcome);
         }
     }
 

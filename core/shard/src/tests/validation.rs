@@ -154,6 +154,28 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
 }
 
 #[test]
+fn an_overloaded_queue_converts_only_batches_that_have_time_left() {
+    let mut rig = Rig::new();
+    let group = rig.create_topic(TOPIC, 1, &[("compression.type", "gzip")]);
+    rig.hold_jobs = true;
+    let send_and_wait = |wait_ms| {
+        let call = rig.send(trusted_produce_request(group, batch_of_values(&[b"plain"], WALL_MS)));
+        rig.advance(wait_ms);
+        call
+    };
+    let calls = [10, 10, 2_600, 10, 10].map(send_and_wait);
+    rig.hold_jobs = false;
+    rig.advance(100);
+    let (written, late) = (ErrorCode::None, ErrorCode::RequestTimedOut);
+    assert_eq!(
+        calls.map(|call| outcome(rig.take_reply(call)).error),
+        [written, late, late, written, written]
+    );
+    assert_eq!(rig.list_offset(group, -1).offset.0, 3);
+    assert_eq!(rig.shard.context.memory.validating_bytes, 0);
+}
+
+#[test]
 fn batch_that_times_out_during_validation_is_never_written() {
     let mut rig = Rig::new();
     let group = rig.create_topic(TOPIC, 1, &[]);

@@ -289,8 +289,18 @@ fn compress_lz4(level: i32, input: &[u8], output: &mut BytesMut) -> io::Result<(
     encoder.finish().1
 }
 
+/// The largest window that compression uses, as a power of two, and the highest level whose default is within it.
+const ZSTD_WINDOW_LOG: u32 = 22;
+const ZSTD_LEVEL_WITHIN_WINDOW_MAX: i32 = 16;
+
 fn compress_zstd(level: i32, input: &[u8], output: &mut BytesMut) -> io::Result<()> {
     let mut encoder = zstd::stream::write::Encoder::new(output.writer(), level)?;
+    // libzstd sizes its tables by the input and the window. With neither limit, level 22 takes 640 MiB for any batch.
+    encoder.set_pledged_src_size(Some(input.len() as u64))?;
+    encoder.include_contentsize(false)?;
+    if level > ZSTD_LEVEL_WITHIN_WINDOW_MAX {
+        encoder.window_log(ZSTD_WINDOW_LOG)?;
+    }
     encoder.write_all(input)?;
     encoder.finish()?;
     Ok(())

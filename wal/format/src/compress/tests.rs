@@ -18,6 +18,20 @@ fn caps(bytes_max: usize, ratio_max: usize) -> DecompressCaps {
     DecompressCaps { bytes_max, ratio_max }
 }
 
+/// The compressor's memory is proportional to the window, which a frame names.
+#[test]
+fn the_zstd_window_follows_the_input_and_is_bounded_at_every_level() {
+    for (bytes, window_log) in [(100, 10), (100_000, 17), (5 << 20, 22)] {
+        for level in [-5, 3, 16, 17, 19, 22] {
+            let (input, mut payload) = (vec![7; bytes], BytesMut::new());
+            compress_zstd(level, &input, &mut payload).unwrap();
+            let mut decoder = zstd::stream::read::Decoder::new(&payload[..]).unwrap();
+            decoder.window_log_max(window_log).unwrap();
+            assert_eq!(io::copy(&mut decoder, &mut io::sink()).unwrap(), bytes as u64, "level {level}");
+        }
+    }
+}
+
 #[test]
 fn the_bytes_cap_is_exact() {
     let input = vec![b'a'; 300_000];
