@@ -60,6 +60,15 @@ impl Brokers {
     /// Returns the leader of each partition of a topic, indexed by partition. `None` if a partition currently
     /// has no leader.
     pub fn leaders(&mut self, topic: &str) -> Result<Vec<Option<i32>>, Error> {
+        match self.leaders_if_known(topic)? {
+            Some(leaders) => Ok(leaders),
+            None => Err(self.unknown_topic_error(topic)?),
+        }
+    }
+
+    /// Like [`Self::leaders`], but returns `None` if the node that responds does not know the topic.
+    #[doc(hidden)]
+    pub fn leaders_if_known(&mut self, topic: &str) -> Result<Option<Vec<Option<i32>>>, Error> {
         let request_topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request = MetadataRequest::default()
             .with_topics(Some(vec![request_topic]))
@@ -91,11 +100,11 @@ impl Brokers {
                             *leader = Some(partition.leader_id.0).filter(|id| *id >= 0);
                         }
                     }
-                    return Ok(leaders);
+                    return Ok(Some(leaders));
                 }
             }
         }
-        Err(self.unknown_topic_error(topic)?)
+        Ok(None)
     }
 
     /// Returns the error for an unknown topic, with a suggested fix.

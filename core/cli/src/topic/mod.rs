@@ -105,7 +105,8 @@ fn create(
         let reason = error_text(row.error_code, row.error_message.as_ref());
         return Err(Failure::Refused(format!("cannot create topic '{topic}': {reason}")));
     }
-    let partitions = wait_for_leaders(brokers, topic, 1)?;
+    let created_count = usize::try_from(row.num_partitions).unwrap_or(0);
+    let partitions = wait_for_leaders(brokers, topic, 1)?.max(created_count);
     let verb = if already_exists { "already exists" } else { "was created" };
     let text = format!("topic {topic} {verb}: {partitions} partition(s)\n");
     Ok(Outcome::success(text, json!({ "topic": topic, "partitions": partitions, "made": !already_exists })))
@@ -116,7 +117,8 @@ fn create(
 fn wait_for_leaders(brokers: &mut Brokers, topic: &str, partitions_min: usize) -> Result<usize, Failure> {
     let mut partitions = 0;
     for _ in 0..METADATA_ATTEMPTS_MAX {
-        let leaders = brokers.leaders(topic)?;
+        // The node that responds may not have applied the creation yet.
+        let leaders = brokers.leaders_if_known(topic)?.unwrap_or_default();
         partitions = leaders.len();
         if partitions >= partitions_min && leaders.iter().all(Option::is_some) {
             break;
