@@ -275,7 +275,8 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
         warnings.extend(result.nodes_with_corrupt_copies.iter().map(|node| {
             format!(
                 "node {node} has a corrupt copy of {}, which may have more records, and whose files are kept in a directory that ends in \
-                 .replaced-stray. To use it instead, first put its files back, or run `log repair` there",
+                 .replaced-stray. To use it instead, first put its files back, or stop the nodes with intact copies and name them \
+                 in --dead-nodes too",
                 name(result)
             )
         }));

@@ -161,10 +161,12 @@ impl Snapshot {
         let up_count = voters().filter(is_up).count();
         let is_target_promoted =
             view.adding.iter().all(|one| view.removing.contains(one) || is_promoted(&one));
-        // A leader removes a lost voter at once, and any other when the new ones have their votes.
+        // A leader removes a lost voter at once, which needs a second vote, and any other when the new ones have their votes.
+        // A replica that is renewed in its own directory has voted for its removal.
+        let is_removed_at_once = |one: Replica| is_gone(one) && (up_count > 1 || !self.is_lost(one));
         let may_be_removed = |replica: &&Replica| {
             let is_leaving = view.removing.contains(replica) || !view.replicas.contains(replica);
-            is_leaving && !is_up(replica) && (is_target_promoted || is_gone(**replica) && up_count > 1)
+            is_leaving && !is_up(replica) && (is_target_promoted || is_removed_at_once(**replica))
         };
         2 * up_count <= voters().filter(|replica| !may_be_removed(replica)).count()
     }

@@ -294,13 +294,20 @@ impl Replication {
         if gives_up_copy && context.may_lack_records(group) {
             return;
         }
-        if let Some(incomplete) = target.iter().find(|replica| context.lacks_records(group, replica.peer)) {
+        // The replicas of which one must be intact before a voter is removed.
+        let (own, mut retained) = ([Replica { node: context.node, peer: state.peer }], target);
+        let incomplete = target.iter().find(|replica| context.lacks_records(group, replica.peer));
+        if let Some(incomplete) = incomplete {
             let is_member =
                 |peer: &u64| configuration.voters.contains(peer) || configuration.learners.contains(peer);
             if !is_member(&incomplete.peer.0) {
                 return self.request_replica_replacement(context, group, incomplete.peer);
             }
-            if gives_up_copy {
+            // The refill waits for every voter, so one that is leaving and may never return goes first.
+            let removes_unreachable_voter = matches!(step, Step::Change(MemberChange::Remove(peer))
+                if peer != own[0].peer && context.reachable_node(group, peer).is_none());
+            retained = &own;
+            if gives_up_copy && !removes_unreachable_voter {
                 round.made_progress |= remove_incomplete_replica(context, group, incomplete.peer);
                 return;
             }
@@ -320,9 +327,9 @@ impl Replication {
         if is_reassigning
             && removes_voter
             && !is_replaced
-            && !has_new_copy
+            && (!has_new_copy || incomplete.is_some())
             && !is_planted(Bug::KeptCopyUnverified)
-            && !context.verify_retained_replica(group, target)
+            && !context.verify_retained_replica(group, retained)
         {
             round.made_progress = true;
             return;
@@ -367,8 +374,8 @@ impl Replication {
         if InternalBug::CompletionUnconfirmed.is_planted() {
             return true;
         }
-        let (Ok((partition, term)), Some(view)) =
-            (context.leader_partition(group), context.partition_view(group))
+        let (Ok(term), Some(partition), Some(view)) =
+            (context.leader_term(group), context.partitions.get(&group), context.partition_view(group))
         else {
             return false;
         };

@@ -41,6 +41,39 @@ fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
 }
 
 #[test]
+fn a_partition_with_two_replicas_has_a_leader_while_one_is_refilled() {
+    let _machine = lock::machine_shared();
+    let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "1000");
+    let mut cluster = Cluster::start_with("refill-of-two", options);
+    fill_segments(&mut cluster, &[1, 2]);
+    cluster.run_command("topic alter t --config follower.replication.throttled.replicas=*");
+    cluster.stop(2);
+    fs::remove_file(oldest_segment(&cluster, 2)).unwrap();
+    repair_log(&cluster, 2);
+    cluster.restart(2);
+    cluster.wait("the new replica has its first segment", FORMATION_TIMEOUT, |cluster| {
+        oldest_segment(cluster, 2).exists()
+    });
+    assert_eq!(cluster.readable("t"), 5);
+    assert_eq!(cluster.leader("t", 0), 1);
+    cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+}
+
+#[test]
+fn a_node_that_dies_before_a_refill_can_be_drained() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_repaired("refill-and-drain");
+    cluster.kill(2);
+    cluster.restart(3);
+    cluster.run_command("cluster drain 2 --timeout 60");
+    cluster.run_command("cluster remove 2");
+    cluster.run_command("cluster health --wait --timeout 60");
+    cluster.run_command("cluster move-leader t 0 1");
+    assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
 fn replicas_that_have_agreed_on_their_log_start_do_not_wait_for_each_other_again() {
     let _machine = lock::machine_shared();
     let mut cluster = start_repaired("agreed-start");
