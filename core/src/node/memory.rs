@@ -107,8 +107,8 @@ impl MemoryBudget {
         (self.shard_bytes / 4) as usize
     }
 
-    /// Returns how many batches the node may convert at once. A large one needs tens of MiB.
-    pub(super) fn conversions_max(&self) -> usize {
+    /// Returns how many batches the node may convert at once, and how many it may compact. A large one needs tens of MiB.
+    pub(super) fn decompressed_batches_max(&self) -> usize {
         (self.total_bytes / (256 << 20)).max(2) as usize
     }
 

@@ -262,7 +262,7 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     let descriptors = if store.is_some() { descriptors.with_store() } else { descriptors };
     descriptors.log();
     let memory = MemoryBudget::choose(config.memory, shards);
-    crate::shard::clients::limit_conversions(memory.conversions_max());
+    chronik_wal::compress::permit::set_limit(memory.decompressed_batches_max());
     let memory = if store.is_some() { memory.with_store() } else { memory };
     let files = Arc::new(FileCache::new(descriptors.files));
     let scheduler = Arc::new(IoScheduler::new(shards));

@@ -4,16 +4,16 @@ use std::fs;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use chronik_net::codec::{ApiKey, ProduceRequest};
+use chronik_net::codec::{ApiKey, ErrorCode, ProduceRequest};
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::lock;
-use chronik_tests::process::status_kib;
-use chronik_tests::records::{batch, read_all};
+use chronik_tests::process::{eventually, status_kib};
+use chronik_tests::records::{batch, now_ms, read_all};
 use chronik_tests::store::list_offset;
-use chronik_tests::topics::create;
+use chronik_tests::topics::{create, try_alter};
 use chronik_tests::wire::{Connection, produce_request};
-use chronik_wal::compress::Compression;
-use chronik_wal::records::recompress;
+use chronik_wal::compress::{Compression, CompressionLevels};
+use chronik_wal::records::{BatchBuilder, recompress};
 
 const SHARDS: i32 = 16;
 const MEMORY_MIB: u64 = 512;
@@ -76,6 +76,36 @@ fn batches_that_grow_in_a_conversion_stay_within_the_memory() {
         }
     }
     assert_eq!(list_offset(&mut connection, "t", 0, -1), (0, 400));
+}
+
+#[test]
+fn compaction_of_highly_compressed_batches_stays_within_the_memory() {
+    let _machine = lock::machine_shared();
+    let options = Options::default().shards(SHARDS as u16).argument(&format!("--memory={MEMORY_MIB}MiB"));
+    let mut broker = Broker::start_with("compacted-batches", options.kafka("log.cleaner.backoff.ms", "100"));
+    let (mut connection, process_id) = (broker.connect(), broker.process().id());
+    create(&mut connection, "t", SHARDS, &[("segment.ms", "1000")]);
+    let mut builder = BatchBuilder::new().compression(Compression::Zstd, CompressionLevels::default());
+    for number in 0..4_500u128 {
+        // Without the noise, the batch would exceed the highest compression ratio that is decompressed.
+        let noise = number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).to_le_bytes();
+        builder.push(now_ms() - 3_600_000, Some(b"key"), Some(&[&noise[..], &[b'x'; 10_000]].concat()));
+    }
+    let large = builder.build().unwrap();
+    for partition in 0..SHARDS {
+        for batch in [large.clone(), batch(&["begins the next segment"])] {
+            assert_eq!(connection.produce("t", partition, batch).unwrap().error, ErrorCode::None);
+        }
+    }
+    assert_eq!(try_alter(&mut connection, "t", &[("cleanup.policy", "compact")]), 0);
+    for partition in 0..SHARDS {
+        eventually("the partition is compacted", Duration::from_secs(120), || {
+            let heap_mib = status_kib(process_id, "RssAnon") / 1024;
+            assert!(heap_mib <= MEMORY_MIB, "the heap has {heap_mib} MiB");
+            fs::metadata(broker.first_segment("t", partition))
+                .is_ok_and(|file| (1..1_000).contains(&file.len()))
+        });
+    }
 }
 
 #[test]

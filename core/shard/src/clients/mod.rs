@@ -11,7 +11,6 @@
 
 mod acks;
 mod commit_waits;
-mod conversion_limit;
 mod early_acks;
 pub(crate) mod fetch;
 mod hung_disks;
@@ -32,8 +31,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use self::commit_waits::CommitWaits;
-#[doc(hidden)]
-pub use self::conversion_limit::limit_conversions;
 pub use self::fetch::{FetchWatch, trim};
 use self::fetch::{PendingFetch, ReadAheads};
 pub(crate) use self::markers::MarkerRequester;

@@ -8,11 +8,11 @@
 //!
 //! Bounds, as in `waiting_batches.rs`: the bytes count against the shard's memory budget, and each batch
 //! belongs to a request with a deadline. A validation needs little memory beyond its input, whatever the
-//! decompressed size, and a conversion holds one decompressed batch (`conversion_limit.rs`). A job ends early if its batches grow far beyond their
+//! decompressed size, and a conversion holds one decompressed batch ([`permit`]). A job ends early if its batches grow far beyond their
 //! charge, and the next one then waits for capacity. Because only one job runs at a time, the shard's other helper thread
 //! stays free.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -20,10 +20,9 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{
     BatchError, ProduceLimits, is_slow_to_read, peek, set_max_timestamp, validate_produced,
 };
-use chronik_wal::compress::Compression;
+use chronik_wal::compress::{Compression, permit};
 use chronik_wal::types::RaftGroupId;
 
-use super::conversion_limit::ConversionPermit;
 use super::waiting_batches::WaitingBatch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
@@ -44,6 +43,9 @@ const JOB_BATCHES_MAX: usize = 256;
 /// A compressed batch that is converted counts as this many times its size, because it may grow.
 const CONVERSION_GROWTH: usize = 16;
 
+/// Size from which a snappy batch needs a permit. librdkafka sends one block, which is decompressed whole.
+const LARGE_SNAPPY_BYTES: usize = 256 << 10;
+
 /// What a batch still needs. One that needs nothing is queued only to preserve the order.
 #[derive(Debug, Default)]
 struct Checks {
@@ -54,6 +56,13 @@ struct Checks {
 }
 
 impl Checks {
+    /// Returns whether the checks may hold a large batch decompressed.
+    fn needs_permit(&self, records: &[u8]) -> bool {
+        let is_large_snappy = records.len() >= LARGE_SNAPPY_BYTES
+            && peek(records).is_ok_and(|info| info.compression() == Ok(Compression::Snappy));
+        self.target_codec.is_some() || is_large_snappy && (self.limits.is_some() || self.known_ids.is_some())
+    }
+
     /// Returns the bytes that count against the memory budget while a batch is queued.
     fn charged_bytes(&self, records: &[u8]) -> usize {
         match self.limits.as_ref().filter(|_| self.target_codec.is_some() && is_compressed(records)) {
@@ -63,6 +72,11 @@ impl Checks {
             None => records.len(),
         }
     }
+}
+
+/// Returns the partition and the producer whose sequence numbers a batch has, if it is idempotent.
+fn sequence_owner(item: &ProduceItem) -> Option<(RaftGroupId, i64)> {
+    peek(&item.records).ok().filter(|info| info.has_producer_id()).map(|info| (item.group, info.producer_id))
 }
 
 fn is_compressed(records: &[u8]) -> bool {
@@ -142,7 +156,8 @@ impl ValidateJob {
     /// Validates and converts the batches, and corrects their headers. Can take a long time.
     #[must_use]
     pub fn run(self) -> Vec<ValidatedBatch> {
-        let mut output_bytes = 0;
+        let needs_permit = self.0.iter().any(|(records, checks)| checks.needs_permit(records));
+        let (_permit, mut output_bytes) = (needs_permit.then(|| permit::VALIDATION.wait()), 0);
         let validate = |(mut records, checks): (BytesMut, Checks)| {
             if output_bytes >= JOB_OUTPUT_BYTES {
                 return ValidatedBatch {
@@ -153,7 +168,6 @@ impl ValidateJob {
                 };
             }
             let validated = checks.limits.map(|limits| {
-                let _permit = checks.target_codec.is_some().then(ConversionPermit::wait);
                 let info = validate_produced(&records, &limits)?;
                 match &checks.target_codec {
                     Some(target) => records = target.convert(&records, &limits)?,
@@ -230,19 +244,32 @@ impl ClientRequests {
     }
 
     /// Drops the oldest batches if they have timed out, or are likely to while others wait. An overloaded queue would
-    /// otherwise convert only batches whose requests end before they are committed.
+    /// otherwise convert only batches whose requests end before they are committed. The later batches of the same producers
+    /// go too, because their retries must not overtake each other.
     fn drop_late_batches(&mut self, context: &mut ShardContext) {
-        loop {
-            let has_backlog = self.validation.waiting.len() > 1;
-            let is_late = |(batch, checks): &(WaitingBatch, Checks)| {
-                self.produces.get(&batch.slice).is_none_or(|request| {
-                    has_backlog && checks.target_codec.is_some() && request.is_late(context.now.mono_ms)
-                })
+        let waiting = &mut self.validation.waiting;
+        let is_late = |(position, (batch, checks)): &(usize, &(WaitingBatch, Checks))| {
+            let has_backlog = position + 1 < waiting.len();
+            self.produces.get(&batch.slice).is_none_or(|request| {
+                has_backlog && checks.target_codec.is_some() && request.is_late(context.now.mono_ms)
+            })
+        };
+        let late_count = waiting.iter().enumerate().take_while(is_late).count();
+        if late_count == 0 {
+            return;
+        }
+        let mut dropped = Vec::from_iter(waiting.drain(..late_count));
+        let producers =
+            BTreeSet::from_iter(dropped.iter().filter_map(|(batch, _)| sequence_owner(&batch.item)));
+        if !producers.is_empty() {
+            let is_successor = |(batch, _): &(WaitingBatch, Checks)| {
+                sequence_owner(&batch.item).is_some_and(|owner| producers.contains(&owner))
             };
-            if !self.validation.waiting.front().is_some_and(is_late) {
-                return;
-            }
-            let Some((batch, checks)) = self.validation.waiting.pop_front() else { return };
+            let successors: VecDeque<_>;
+            (successors, *waiting) = std::mem::take(waiting).into_iter().partition(is_successor);
+            dropped.extend(successors);
+        }
+        for (batch, checks) in dropped {
             self.validation.finish_batch(
                 context,
                 batch.item.group,

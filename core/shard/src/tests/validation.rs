@@ -176,6 +176,25 @@ fn an_overloaded_queue_converts_only_batches_that_have_time_left() {
 }
 
 #[test]
+fn a_late_batch_takes_the_later_batches_of_its_producer_with_it() {
+    let mut rig = Rig::new();
+    let group = rig.create_topic(TOPIC, 1, &[("compression.type", "gzip")]);
+    rig.hold_jobs = true;
+    let send_and_wait = |(producer_id, sequence, wait_ms)| {
+        let mut builder = BatchBuilder::new().producer(producer_id, 0, sequence);
+        builder.push(WALL_MS, None, Some(b"value"));
+        let call = rig.send(trusted_produce_request(group, builder.build().unwrap()));
+        rig.advance(wait_ms);
+        call
+    };
+    let calls = [(1, 0, 10), (2, 0, 1_300), (1, 1, 10), (2, 1, 1_300)].map(send_and_wait);
+    rig.hold_jobs = false;
+    rig.advance(100);
+    let (written, late) = (ErrorCode::None, ErrorCode::RequestTimedOut);
+    assert_eq!(calls.map(|call| outcome(rig.take_reply(call)).error), [written, late, written, late]);
+}
+
+#[test]
 fn batch_that_times_out_during_validation_is_never_written() {
     let mut rig = Rig::new();
     let group = rig.create_topic(TOPIC, 1, &[]);

@@ -15,8 +15,7 @@ use super::{
     BatchHeader, BatchInfo, COMPRESSION_MASK, DELETE_HORIZON_BIT, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC,
     NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP, TRANSACTIONAL_BIT, batches, update_crc,
 };
-use crate::compress::DecompressCaps;
-use crate::records::Records;
+use crate::records::scan_records;
 use crate::types::{KafkaOffset, LeaderEpoch};
 
 impl BatchInfo {
@@ -43,9 +42,8 @@ impl BatchInfo {
 pub fn is_hidden(info: &BatchInfo, batch: &[u8], from: KafkaOffset) -> bool {
     let may_end_early = info.base_offset < from && info.record_count <= info.last_offset_delta;
     let ends_early =
-        |records: Records<'_>| records.iter().all(|record| record.is_ok_and(|record| record.offset < from));
-    info.is_without_records()
-        || (may_end_early && Records::open(batch, &DecompressCaps::default()).is_ok_and(ends_early))
+        || matches!(scan_records(batch, |record| Ok((record.offset >= from).then_some(()))), Ok(None));
+    info.is_without_records() || (may_end_early && ends_early())
 }
 
 /// Returns the batches of `data` that are not [hidden](is_hidden). Copies the data only if at least one batch
@@ -161,7 +159,7 @@ mod tests {
         let info = peek(&batch).unwrap();
         assert_eq!((info.base_offset, info.next_offset()), (KafkaOffset(7), KafkaOffset(19)));
         assert_eq!((info.leader_epoch, info.entry_count(), batch.len()), (LeaderEpoch(3), 1, HEADER_BYTES));
-        assert_eq!(Records::open(&batch, &Default::default()).unwrap().iter().count(), 0);
+        assert_eq!(crate::records::Records::open(&batch, &Default::default()).unwrap().iter().count(), 0);
 
         let batch = with_entry_count(&batch, 5);
         check_crc(&batch).unwrap();

@@ -12,6 +12,8 @@
 //! Output is produced incrementally, and a declared length is checked against the cap before anything is
 //! allocated.
 
+#[doc(hidden)]
+pub mod permit;
 mod snappy;
 #[cfg(test)]
 mod tests;

@@ -5,8 +5,9 @@ use bytes::{Bytes, BytesMut};
 
 use super::CompactionPolicy;
 use super::keys::OffsetMap;
-use crate::batch::{BatchError, clear_transactional_flag, empty, peek};
-use crate::compress::{CompressError, DecompressCaps};
+use crate::batch::{BatchError, BatchInfo, clear_transactional_flag, empty, peek};
+use crate::compress::permit::{self, Permit};
+use crate::compress::{CompressError, Compression, DecompressCaps};
 use crate::entry::{EntryKind, LogEntry};
 use crate::records::{Marker, Record, Records, Retained, retain};
 use crate::types::{KafkaOffset, RaftIndex, Term};
@@ -28,6 +29,7 @@ pub(super) fn index_keys(
     if info.is_control() || info.is_without_records() || policy.is_aborted(&info) {
         return Ok(None);
     }
+    let _permit = permit_if_compressed(&info);
     let records = match Records::open(batch, &DecompressCaps::default()) {
         Err(error) if is_too_large(&error) => return Ok(None),
         records => records?,
@@ -42,6 +44,10 @@ pub(super) fn index_keys(
         }
     }
     Ok(None)
+}
+
+fn permit_if_compressed(info: &BatchInfo) -> Option<Permit> {
+    (info.compression() != Ok(Compression::None)).then(|| permit::COMPACTION.wait())
 }
 
 /// Whether a batch exceeds the decompression limit. Such a batch is kept unchanged.
@@ -159,6 +165,7 @@ impl Rewriter {
         };
         let mut is_retained =
             |record: &Record<'_>| should_retain(record, offset_map, offset_map_end, tombstones_end);
+        let _permit = permit_if_compressed(&info);
         let retained = match retain(batch, horizon_ms, &DecompressCaps::default(), &mut is_retained) {
             Err(error) if is_too_large(&error) => {
                 self.has_oversized_batch = true;
