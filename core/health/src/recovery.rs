@@ -19,6 +19,9 @@ pub struct RecoveryRequest {
     pub accepts_loss: bool,
     /// Whether a partition without a copy starts empty although the object store may have its records.
     pub discards_objects: bool,
+    /// Whether a copy that an earlier recovery has chosen gives way to an intact survivor if it cannot be repaired. That
+    /// copy may have acknowledged records since, so only an operator requests this.
+    pub replaces_unrepairable_copy: bool,
     /// The internal partitions that `log repair` has shortened on the sending node. If there are any, the request only
     /// announces that.
     pub repaired: Vec<(String, i32)>,

@@ -53,17 +53,25 @@ impl ShardContext {
         })
     }
 
-    /// Returns the other nodes that are up and have an earlier member of a partition that is being recovered. They can
-    /// repair the chosen copy.
+    /// Returns whether a node has a survivor that may yet have to repair or replace the copy that a recovery has chosen.
+    fn needs_survivor_on(&self, group: RaftGroupId, node: NodeId) -> bool {
+        let recovery = self.partition_key(group).and_then(|key| self.snapshot.awaited_recovery(key));
+        recovery.is_some_and(|recovery| recovery.survivors.iter().any(|survivor| survivor.node == node))
+    }
+
+    /// Returns the other nodes that are up and have a survivor of a partition that is being recovered. They can repair
+    /// the chosen copy. A replica that was given up cannot: it may have compacted records away in favour of lost ones.
     pub(crate) fn surviving_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
-        let view = self.partition_view(group).filter(|_| self.is_continuing_a_copy(group));
+        let key = self.partition_key(group).filter(|_| self.is_continuing_a_copy(group));
+        let recovery = key.and_then(|key| self.snapshot.recovery(key));
         let survives = |replica: &&Replica| {
             replica.node != self.node
                 && self.nodes_up.contains(&replica.node)
                 && !self.snapshot.is_lost(**replica)
         };
-        view.into_iter()
-            .flat_map(|view| view.replicas.iter().filter(survives))
+        recovery
+            .into_iter()
+            .flat_map(|recovery| recovery.survivors.iter().filter(survives))
             .map(|replica| replica.node)
             .collect()
     }
@@ -99,8 +107,11 @@ impl ShardContext {
                 || self.reachable_node(group, peer).is_some_and(is_other) && driver.is_caught_up(group, peer)
         };
         // A pending change may leave other voters than those that are counted here.
-        let may_need_node =
-            without.is_some() && (driver.is_changing_members(group) || self.may_lack_records(group));
+        let may_need_node = without.is_some_and(|node| {
+            driver.is_changing_members(group)
+                || self.may_lack_records(group)
+                || self.needs_survivor_on(group, node)
+        });
         let last_index = driver.last_index(group).unwrap_or_default();
         let voters = driver.configuration(group).into_iter().flat_map(|configuration| &configuration.voters);
         ReplicaStatus::Intact(ReplicaReport {
@@ -111,6 +122,7 @@ impl ShardContext {
             end_offset: driver.log_end_offset(group).unwrap_or_default(),
             awaited_nodes: self.nodes_with_older_records(group),
             has_earlier_files: false,
+            is_unrepairable_choice: false,
             voters: voters.copied().map(PeerId).collect(),
             leads: self.leader_term(group).is_ok() && driver.is_quorum(group, is_counted) && !may_need_node,
         })
@@ -125,12 +137,9 @@ impl Shard {
             ReplicaMessage::Describe { .. } if !self.context.is_registered(&self.context.snapshot) => {}
             ReplicaMessage::Describe { inspection, without } => {
                 let mut status = self.context.replica_status(group, without);
-                if self.storage.repairs.has_unrepairable_segment(group)
-                    && self.context.has_other_choice(group)
-                {
-                    status = ReplicaStatus::Corrupt;
-                }
                 if let ReplicaStatus::Intact(report) = &mut status {
+                    report.is_unrepairable_choice = self.storage.repairs.has_unrepairable_segment(group)
+                        && self.context.has_other_choice(group);
                     report.has_earlier_files = self.storage.has_replaced_dir(group);
                     if self.storage.repairs.has_corrupt_segment(group) {
                         // Each of these may have the only intact copy of the segment, until it is named as dead.

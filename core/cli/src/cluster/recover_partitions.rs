@@ -68,6 +68,10 @@ pub struct RecoverPartitionsArgs {
     /// even if a restored cluster still reads them.
     #[arg(long)]
     discard_objects: bool,
+    /// If the copy that an earlier recovery has chosen reports segment_unrepairable, continue from an intact survivor instead.
+    /// This gives up the later records of the chosen copy, including those acknowledged since that recovery.
+    #[arg(long, requires = "topic")]
+    use_survivor: bool,
 }
 
 impl RecoverPartitionsArgs {
@@ -84,6 +88,7 @@ impl RecoverPartitionsArgs {
             dead_nodes: self.dead_nodes.clone(),
             accepts_loss: self.accept_loss,
             discards_objects: self.discard_objects,
+            replaces_unrepairable_copy: self.use_survivor,
             repaired: Vec::new(),
         }
     }
@@ -216,12 +221,15 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
     let list = |nodes: &[i32]| Vec::from_iter(nodes.iter().map(i32::to_string)).join(",");
     let (start, end) = (result.start_offset, result.end_offset);
     let (kept, lost) = match result.action {
-        RecoveryAction::KeepCopy if result.may_lack_oldest => (
+        RecoveryAction::KeepCopy if result.may_lack_oldest && start > 0 => (
             format!("offsets {start}..{end}"),
             format!("any records before offset {start}, and from offset {end} on"),
         ),
         RecoveryAction::KeepCopy => {
             (format!("offsets {start}..{end}"), format!("any records from offset {end} on"))
+        }
+        RecoveryAction::KeepRepaired if start == 0 => {
+            ("offsets from 0 on".to_owned(), "any records in a corrupt segment".to_owned())
         }
         RecoveryAction::KeepRepaired => (
             format!("offsets from {start} on"),

@@ -96,6 +96,7 @@ impl Controller {
         let (mut state, mut commands, mut results, mut recovered_count) =
             (before.clone(), Vec::new(), Vec::new(), 0);
         let mut reuses_offsets = false;
+        let reports = &without_unrepairable_copies(reports, request);
         for one in selected(&before, request) {
             let (earlier, copies) = (before.recovery(one.key), copies(&before, &one));
             let evidence = Evidence {
@@ -143,7 +144,7 @@ impl Controller {
                     recovered_count += 1;
                     let nodes = result.replicas.iter().copied().map(NodeId).collect();
                     let term = recovery_term(&one, &evidence, snapshot);
-                    let survivors = if source.is_some() { survivors(&evidence) } else { Vec::new() };
+                    let survivors = source.map_or(Vec::new(), |chosen| survivors(&evidence, chosen));
                     let mut begin = state.begin_recovery(one.key, (node, source), term, nodes, survivors);
                     reuses_offsets = true;
                     begin.extend(state.announce_loss(&one.topic.name, one.key.1));
@@ -212,7 +213,7 @@ impl Controller {
     pub fn partitions_of_directory(&self, node: NodeId) -> Vec<(PartitionKey, RaftGroupId)> {
         let (state, all) = (&self.speculative, RecoveryRequest::default());
         let is_held = |one: &Selected<'_>| {
-            one.partition.replicas.iter().any(|replica| replica.node == node && !state.is_lost(*replica))
+            copies(state, one).into_iter().any(|replica| replica.node == node && !state.is_lost(replica))
         };
         selected(state, &all).into_iter().filter(is_held).map(|one| (one.key, one.partition.group)).collect()
     }
@@ -248,6 +249,17 @@ fn selected<'a>(state: &'a MetadataState, request: &RecoveryRequest) -> Vec<Sele
         (named.is_empty() || is_named) && (dead_nodes.is_empty() || has_dead_node)
     };
     state.topics().values().flat_map(of_topic).filter(is_selected).collect()
+}
+
+/// Returns the reports, in which the copies that the request wants replaced count as corrupt.
+fn without_unrepairable_copies(reports: &ReplicaReports, request: &RecoveryRequest) -> ReplicaReports {
+    let mut reports = reports.clone();
+    for status in reports.values_mut().filter(|_| request.replaces_unrepairable_copy) {
+        if matches!(status, ReplicaStatus::Intact(report) if report.is_unrepairable_choice) {
+            *status = ReplicaStatus::Corrupt;
+        }
+    }
+    reports
 }
 
 /// Returns the replicas of a partition, and the survivors that a recovery keeps beside them.

@@ -33,6 +33,9 @@ pub struct ReplicaReport {
     /// Whether its node has set aside the files of the replica that it replaces.
     #[serde(default)]
     pub has_earlier_files: bool,
+    /// Whether a recovery has chosen it, a segment of it cannot be repaired, and another copy survives.
+    #[serde(default)]
+    pub is_unrepairable_choice: bool,
 }
 
 /// What a node has of a partition.

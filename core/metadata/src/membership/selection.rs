@@ -6,9 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use chronik_wal_format::types::{NodeId, RaftIndex};
+use chronik_wal_format::types::{NodeId, PeerId, RaftIndex};
 
-use super::{Recovery, ReplicaReport, ReplicaReports, ReplicaStatus, is_replaced};
+use super::{Recovery, ReplicaReport, ReplicaReports, ReplicaStatus, TERM_INCREASE, is_replaced};
 use crate::command::Replica;
 use crate::state::Partition;
 
@@ -113,13 +113,26 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
     }
 }
 
-/// Returns the replicas that are up and have intact records.
-pub(crate) fn survivors(evidence: &Evidence<'_>) -> Vec<Replica> {
-    let has_records = |replica: &Replica| {
-        let status = evidence.reports.get(&(evidence.partition.group, replica.node));
-        matches!(status, Some(ReplicaStatus::Intact(one)) if one.peer == replica.peer && one.start_offset < one.end_offset)
+/// Returns the replicas that are up and have intact records, all of which belong to the history of the `chosen` one. If an
+/// earlier recovery lies between the two, that is known only of its survivors.
+pub(crate) fn survivors(evidence: &Evidence<'_>, chosen: PeerId) -> Vec<Replica> {
+    let report_of = |replica: &Replica| match evidence.reports.get(&(evidence.partition.group, replica.node))
+    {
+        Some(ReplicaStatus::Intact(report)) if report.peer == replica.peer => Some(report),
+        _ => None,
     };
-    evidence.copies.iter().copied().filter(has_records).collect()
+    let chosen_report = evidence.copies.iter().filter(|one| one.peer == chosen).find_map(report_of);
+    let chosen_term = chosen_report.map(|report| report.last_entry.0);
+    let earlier = evidence.awaited.filter(|earlier| earlier.peer == chosen);
+    let survives = |replica: &Replica| {
+        report_of(replica).is_some_and(|report| {
+            let has_same_history = chosen_term
+                .is_none_or(|term| term.0 < report.last_entry.0.0 + TERM_INCREASE)
+                || earlier.is_some_and(|earlier| earlier.survivors.contains(replica));
+            has_same_history && report.start_offset < report.end_offset
+        })
+    };
+    evidence.copies.iter().copied().filter(survives).collect()
 }
 
 /// A replica votes only for a candidate whose log is at least as complete as its own.

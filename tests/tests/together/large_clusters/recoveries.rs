@@ -1,5 +1,9 @@
 //! `cluster recover-partitions` meets corrupt copies, paused nodes, a second loss, transactions and tiered storage.
 
+use chronik_net::codec::ApiKey;
+use chronik_tests::process::eventually;
+use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse};
+
 use super::*;
 
 #[test]
@@ -25,6 +29,33 @@ fn a_recovered_copy_is_repaired_from_the_other_survivors() {
     assert_eq!(cluster.readable("t"), 5);
 }
 
+/// That replica's log is longer, so on a compacted topic it lacks the values that lost records have replaced.
+#[test]
+fn a_replica_that_was_given_up_does_not_repair_the_recovered_copy() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("given-up-source");
+    ["reading a segment failed", "cannot be repaired"]
+        .into_iter()
+        .for_each(|error| cluster.allow_in_log(error));
+    fill_segments(&mut cluster, &[1, 4, 5]);
+    [1, 4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
+    corrupt_oldest_segment(&cluster, 1);
+    let corrupt = fs::read(oldest_segment(&cluster, 1)).unwrap();
+    cluster.restart(1);
+    cluster.wait("the partition continues on the corrupt copy", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    [4, 5].into_iter().for_each(|node| _ = cluster.restart(node));
+    // The restart clears the failures of earlier attempts.
+    cluster.stop(1);
+    cluster.restart(1);
+    wait_for_problem(&mut cluster, "cannot be repaired");
+    assert!(fs::read(oldest_segment(&cluster, 1)).unwrap() == corrupt);
+}
+
 #[test]
 fn a_chosen_copy_that_cannot_be_repaired_gives_way_to_an_intact_survivor() {
     let _machine = lock::machine_shared();
@@ -38,16 +69,51 @@ fn a_chosen_copy_that_cannot_be_repaired_gives_way_to_an_intact_survivor() {
     (0..2).for_each(|_| cluster.fill("t", 0, 1, 600_000));
     let segment = |cluster: &Cluster, offset| cluster.data_dir(1).join(format!("data/t-0/{offset:020}.log"));
     cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| segment(cluster, 6).exists());
+    // Node 2 has never had this record. Until its segment is synced, a start restores it from the WAL.
+    eventually("the corruption outlasts a restart", FORMATION_TIMEOUT, || {
+        cluster.stop(1);
+        fs::File::options()
+            .write(true)
+            .open(segment(&cluster, 5))
+            .unwrap()
+            .write_all_at(b"y", 300_000)
+            .unwrap();
+        cluster.restart(1);
+        fs::read(segment(&cluster, 5)).unwrap().get(300_000) == Some(&b'y')
+    });
     cluster.stop(1);
     [4, 5].into_iter().for_each(|node| cluster.kill(node));
-    // Node 2 has never had this record.
-    fs::File::options().write(true).open(segment(&cluster, 5)).unwrap().write_all_at(b"y", 300_000).unwrap();
     [1, 2].into_iter().for_each(|node| cluster.spawn(node));
-    for kept in ["offsets 0..7", "offsets 0..5"] {
-        cluster.wait(kept, FORMATION_TIMEOUT, |cluster| {
-            cluster.try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss").1.contains(kept)
-        });
-    }
+    let recover = "cluster recover-partitions --dead-nodes 4,5 --accept-loss";
+    cluster.wait("the longer copy is chosen", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command(recover).1.contains("offsets 0..7")
+    });
+    wait_for_problem(&mut cluster, "cannot be repaired");
+    // The chosen copy leads, so neither a repeated command nor an election of all partitions may drop its records.
+    assert!(!cluster.try_command(recover).1.contains("t-0"));
+    let election = ElectLeadersRequest::default().with_election_type(1).with_topic_partitions(None);
+    let _: ElectLeadersResponse = cluster.connect(1).request(ApiKey::ElectLeaders, 2, &election).unwrap();
+    assert_eq!(cluster.leader("t", 0), 1);
+    // The survivor's disk is still needed, unlike those of the dead nodes.
+    cluster.allow_in_log("its data directory is empty");
+    cluster.wipe(4);
+    cluster.restart(4);
+    cluster.wait("node 4 votes again", FORMATION_TIMEOUT, |cluster| {
+        let problems = cluster.try_command("cluster health").1;
+        problems.contains("cannot be repaired") && !problems.contains("metadata quorum")
+    });
+    cluster.stop(2);
+    let unmounted = cluster.directory().join("disk2");
+    fs::rename(cluster.data_dir(2), &unmounted).unwrap();
+    cluster.spawn(2);
+    wait_for_problem(&mut cluster, "waits with an empty data directory");
+    cluster.stop(2);
+    cluster.wipe(2);
+    fs::rename(&unmounted, cluster.data_dir(2)).unwrap();
+    cluster.restart(2);
+    cluster.wait("the survivor is chosen", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command(&format!("{recover} --topic t --use-survivor")).1.contains("offsets 0..5")
+    });
     cluster.wait("it has its replicas again", FORMATION_TIMEOUT, |cluster| {
         cluster.log(1).contains("the files of a corrupt replica are kept")
             && cluster.view(1).is_some_and(|view| view.topics["t"][&0].isr.contains(&1))

@@ -273,8 +273,11 @@ impl Storage {
         else {
             return;
         };
-        let reachable =
-            partition.members.iter().filter_map(|member| context.reachable_node(group, member.peer));
+        // Until a new replica has a vote, its node may respond with an earlier replica that a recovery has given up.
+        let voters =
+            context.driver.configuration(group).map_or(&[][..], |configuration| &configuration.voters);
+        let sources = partition.members.iter().filter(|member| voters.contains(&member.peer.0));
+        let reachable = sources.filter_map(|member| context.reachable_node(group, member.peer));
         let others = reachable.chain(context.surviving_nodes(group)).filter(|node| {
             !context.has_protocol_version_below(*node, SELF_REPAIR_FROM)
                 && !context.health.silent_nodes.contains(node)
