@@ -237,9 +237,10 @@ fn problems(view: &View, responses: &Responses, node_conditions: &conditions::No
             }
             _ => {}
         }
+        let is_reached = node.is_up && !matches!(responses.get(id), Some(Err(_)));
         match &node.member {
             _ if view.quorum_error.is_some() => {}
-            Some(member) if member.is_voter && node.is_up && !member.is_heard => problems.push(format!(
+            Some(member) if member.is_voter && is_reached && !member.is_heard => problems.push(format!(
                 "node {id} is up, but the active controller has no contact with the node's member of the \
                  metadata quorum: the node's disk is being replaced, or the two nodes cannot reach each \
                  other"
