@@ -9,10 +9,13 @@
 //! core/src/runtime/pump.rs              one loop iteration: the shard receives the slice, then runs a step
 //! core/shard/src/lib.rs                 `handle`, `serve`
 //! core/shard/src/clients/produce.rs     checks capacity and that this replica is the leader
+//! core/shard/src/clients/validation.rs  a helper thread decompresses or converts the batch, if that is needed
+//! core/shard/src/clients/waiting_batches.rs   the batch waits, for example during a leadership transfer
 //! core/shard/partition/src/append.rs    validates; writes sequence, offset and epoch into the batch
 //! raft/src/driver/propose.rs            proposes an entry to the partition's Raft group
 //! core/shard/src/clients/acks.rs        the request waits for the durability that `acks` requires
 //! core/shard/src/step.rs                adds the entry to the next WAL write
+//! core/shard/src/clients/early_acks.rs  with `write.caching`, replies as soon as every voter has cached the entry
 //! core/src/runtime/wal_task.rs          one write and one fdatasync for the whole WAL write
 //! core/src/runtime/pump.rs              a later loop iteration, once the write is durable
 //! core/shard/src/step.rs                commits the entry
@@ -26,6 +29,7 @@
 //! # Path of a fetch request
 //! ```text
 //! core/src/handlers/data/fetch/mod.rs   splits the fetch session's partitions by owning shard; routed as above
+//! core/shard/src/clients/fetch/watch.rs skips the partitions that have not changed since the session's last fetch
 //! core/shard/src/clients/fetch/mod.rs   reads each partition; replies when there is enough data
 //! core/shard/partition/src/read.rs      returns the batches in memory, or their position in a segment file
 //! core/shard/src/step.rs                with too little data, reads again when a high watermark advances

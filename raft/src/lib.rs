@@ -25,20 +25,20 @@
 //! 5. [`membership`]: planning of membership changes. `guard/`: validation of messages before raft-rs sees
 //!    them. [`frames`]: the wire format of messages between nodes.
 //!
-//! Invariants (the numbers in brackets are rules in core/docs/safety.md):
-//! - A leader proposes entries only after it has applied an entry of its own term [11]. The index and term of
-//!   a proposal never change [12].
+//! Invariants (the rules are those of core/docs/safety.md):
+//! - A leader proposes entries only after it has applied an entry of its own term (rule 11). The index and term of
+//!   a proposal never change (rule 12).
 //! - Offsets have no gaps, because a batch is always appended at the end of the log, after any uncommitted
 //!   entries.
 //! - A vote or acknowledgement is sent only after the WAL write that records it is durable. Committed entries
-//!   are returned to the shard only when they are also durable on the local disk [10].
-//! - Configuration changes count as applied once they are durable [10].
-//! - After a restart, all committed entries are applied before the first tick [10].
-//! - The same calls with the same seed give the same outputs [15]. Nothing depends on a clock, a thread-local
+//!   are returned to the shard only when they are also durable on the local disk (rule 10).
+//! - Configuration changes count as applied once they are durable (rule 10).
+//! - After a restart, all committed entries are applied before the first tick (rule 10).
+//! - The same calls with the same seed give the same outputs (rule 15). Nothing depends on a clock, a thread-local
 //!   random generator or the iteration order of a hash map.
 //! - No message from a peer can crash the process.
-//! - An idle group neither ticks nor sends messages [16]. The group wakes when a peer connection fails, and
-//!   followers that lost their leader elect a new one immediately [17]. For this to work, the shard must
+//! - An idle group neither ticks nor sends messages (rule 16). The group wakes when a peer connection fails, and
+//!   followers that lost their leader elect a new one immediately (rule 17). For this to work, the shard must
 //!   notify the driver whenever a peer connection fails or is established.
 //!
 //! `examples/proposals.rs` measures the wall-clock time from `propose` until the entry is committed. The

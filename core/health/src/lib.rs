@@ -40,12 +40,12 @@ impl Severity {
 }
 
 macro_rules! kinds {
-    ($($kind:ident $name:literal $severity:ident $remedy:literal,)*) => {
+    ($($(#[$attribute:meta])* $kind:ident $name:literal $severity:ident $remedy:literal,)*) => {
         /// A kind of condition. core/docs/health.md describes each.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum Kind {
-            $(#[doc = concat!("`", $name, "`.")] $kind,)*
+            $(#[doc = concat!("`", $name, "`.")] $(#[$attribute])* $kind,)*
         }
 
         impl Kind {
@@ -77,6 +77,7 @@ kinds! {
     DiskStalled "disk_stalled" Critical "check the disk and the kernel log",
     DiskFull "disk_full" Critical "delete records or topics, lower their retention, or add space",
     PartitionsOffline "partitions_offline" Critical "start or reconnect the nodes that have the replicas; if they are permanently lost, run `cluster recover-partitions`",
+    #[doc(hidden)]
     DirectoryWaiting "directory_waiting" Critical "mount the node's disk and restart the node, or start the other replicas; if the disk is permanently lost, run `cluster recover-partitions`",
     UnderMinIsr "under_min_isr" Critical "start or reconnect the nodes whose replicas are not in sync",
     ReplicaCorrupt "replica_corrupt" Critical "start the other replicas, or see the server log for how to repair this one",
@@ -89,6 +90,7 @@ kinds! {
     PartialNetwork "partial_network" Degraded "allow connections between the raft ports of all nodes in both directions",
     DiskSlow "disk_slow" Degraded "check the node's disk, and its limits on I/O and CPU",
     UnderReplicated "under_replicated" Degraded "start the missing nodes, or wait until their replicas have caught up",
+    #[doc(hidden)]
     ReplicasDiffer "replicas_differ" Degraded "start the nodes that have the replicas, and wait for the refill; if one is permanently lost, run `cluster recover-partitions --dead-nodes`",
     SegmentCorrupt "segment_corrupt" Degraded "wait for the repair, and check the disk",
     MirrorStalled "mirror_stalled" Degraded "check the source cluster and the connection to it",

@@ -159,7 +159,7 @@ impl LocalShards {
     }
 }
 
-/// Returns the batches in the reply to [`Local::start_read`].
+/// Returns the batches in the reply to [`LocalShards::start_read`].
 pub(super) fn records_in(reply: Reply) -> Result<Vec<Bytes>, ErrorCode> {
     let Reply::Fetch(mut outcomes) = reply else { return Err(ErrorCode::NotLeaderOrFollower) };
     match outcomes.pop().ok_or(ErrorCode::UnknownServerError)? {

@@ -216,7 +216,7 @@ impl AdminEndpoint {
     /// Records that the shards are running. Must be called only once.
     pub fn set_running(&self, view: NodeView) {
         let first = self.state.view.set(view).is_ok();
-        debug_assert!(first, "runs() must be called only once");
+        debug_assert!(first, "set_running() must be called only once");
     }
 
     /// Records that client connections are accepted.

@@ -3,7 +3,7 @@
 //! ```text
 //! request ─▶ guard.rs (Host, Origin) ─▶ login.rs (user) ─▶ pages/ ─▶ queries.rs ─▶ tunnel.rs ─▶ a shard's dispatch
 //! ```
-//! Runs on the worker threads of an [`http::Server`](Server), at a lower priority than the shards. `layout.rs`,
+//! Runs on the worker threads of an HTTP [`Server`], at a lower priority than the shards. `layout.rs`,
 //! `format.rs` and `charts.rs` build the HTML, `records/` reads records, and `sessions.rs` remembers logins.
 //! [`http`] also serves the admin endpoint, and [`activity`] samples what the charts show. The node provides a
 //! [`Relay`] and an [`Authenticator`].

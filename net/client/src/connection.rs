@@ -1,4 +1,4 @@
-//! One connection to one node, with one request in flight. The TLS and SASL settings come from [`Access`].
+//! One connection to one node, with one request in flight. The TLS and SASL settings come from [`ConnectionSettings`].
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

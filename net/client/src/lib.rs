@@ -11,7 +11,7 @@
 //! 4. [`producer`]: an idempotent producer. [`consumer`]: a consumer of given partitions. [`offsets`], [`position`]:
 //!    positions in partitions.
 //! 5. [`coordinator`]: requests to a group's coordinator. [`member`]: a member of a classic consumer group.
-//!    [`describe_modern_group`]: describes consumer, share and streams groups. [`group`]: a group of any type.
+//!    [`modern_group`]: describes consumer, share and streams groups. [`group`]: a group of any type.
 //! 6. [`local_admin`]: finds the admin endpoint of a chronik node on this machine.
 //!
 //! # Invariants

@@ -225,7 +225,7 @@ impl Session {
 #[derive(Default)]
 pub(super) struct FrameReceiver {
     pub(super) decoder: Decoder,
-    /// Frames from the last receive that have not been taken. They total at most [`SCRATCH_BYTES`].
+    /// Frames from the last receive that have not been taken. They total at most one [`Scratch`] buffer.
     ready: VecDeque<Frame>,
 }
 

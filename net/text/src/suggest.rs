@@ -17,7 +17,9 @@ pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 }
 
 /// Returns the Levenshtein distance, ignoring case and treating `-`, `_` and `.` as equal.
-fn edit_distance(left: &str, right: &str) -> usize {
+#[doc(hidden)]
+#[must_use]
+pub fn edit_distance(left: &str, right: &str) -> usize {
     let fold = |c: char| if matches!(c, '-' | '_') { '.' } else { c.to_ascii_lowercase() };
     let right: Vec<char> = right.chars().map(fold).collect();
     let mut row: Vec<usize> = (0..=right.len()).collect();

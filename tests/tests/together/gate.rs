@@ -1,4 +1,4 @@
-//! The selection of ignored tests in `.ci/run`: it runs what a change concerns, and a rotating share of the rest.
+//! The gate's own logic: its selection of ignored tests, and its check of exported items.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -54,5 +54,63 @@ fn five_consecutive_commits_run_every_test_and_a_change_selects_its_subject() {
         for prefix in prefixes.split(' ') {
             assert!(all.iter().any(|test| test.starts_with(prefix)), "no ignored test begins with {prefix}");
         }
+    }
+}
+
+const RELEASED_SOURCE: &str = "
+#[derive(Clone)]
+pub struct Closed { pub count: u32 }
+pub struct Open { pub count: u32, private: u8 }
+pub enum Mode { Fast, Slow(u8) }
+pub trait Sink { fn put(&self); }
+impl Open { pub fn add(&mut self, amount: u32) -> Option<Mode> { None } }
+";
+
+#[test]
+#[ignore = "needs Python: run tests/run-ignored"]
+fn the_check_of_exports_fails_on_exactly_the_changes_that_break_a_program() {
+    let directory = paths::scratch("exports");
+    let check = |source: &str, first_argument: &str| {
+        fs::write(directory.path().join("library.rs"), source).unwrap();
+        let flags = "library.rs --crate-type lib --edition 2024 --out-dir doc -Zunstable-options --output-format json \
+                     --document-hidden-items --document-private-items";
+        let mut rustdoc = Command::new("rustdoc");
+        program::run(
+            "rustdoc",
+            rustdoc.args(flags.split(' ')).env("RUSTC_BOOTSTRAP", "1").current_dir(&directory),
+        );
+        let mut shapes = Command::new("python3");
+        shapes
+            .arg("-B")
+            .arg(paths::repository().join("tests/exports/shapes.py"))
+            .args([first_argument, "doc"]);
+        let output = shapes.current_dir(&directory).output().unwrap();
+        assert!(output.stderr.is_empty(), "{output:?}");
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    };
+    fs::write(directory.path().join("released.txt"), check(RELEASED_SOURCE, "--print").1).unwrap();
+    for (old, new, problem) in [
+        ("amount: u32", "amount: u64", Some("library::Open::add has changed")),
+        ("Option<Mode>", "Option<Closed>", Some("library::Open::add has changed")),
+        ("Fast,", "Fast, #[doc(hidden)] Idle,", Some("library::Mode has changed")),
+        ("Slow(u8)", "Slow(u8, u8)", Some("library::Mode::Slow has changed")),
+        ("count: u32 }", "count: u32, extra: u8 }", Some("library::Closed has changed")),
+        ("pub count: u32,", "pub count: i32,", Some("library::Open.count has changed")),
+        ("#[derive(Clone)]", "", Some("library::Closed has changed")),
+        ("private: u8", "private: std::rc::Rc<u8>", Some("library::Open has changed")),
+        ("fn put(&self);", "fn put(&self); fn end(&self);", Some("library::Sink has changed")),
+        ("pub fn add", "fn add", Some("library::Open::add is released, but no longer exported")),
+        ("pub trait", "pub fn more() {} pub trait", Some("library::more is new")),
+        ("pub trait", "#[doc(hidden)] pub fn more() {} pub trait", None),
+        ("amount: u32", "renamed: u32", None),
+        ("private: u8", "private: u16, other: u8", None),
+        ("pub enum Mode", "pub type Mode = Speed; #[doc(hidden)] pub enum Speed", None),
+    ] {
+        assert!(RELEASED_SOURCE.contains(old));
+        let (has_passed, output) = check(&RELEASED_SOURCE.replace(old, new), "released.txt");
+        assert!(
+            has_passed == problem.is_none() && output.contains(problem.unwrap_or(" 0 problem")),
+            "{new}: {output}"
+        );
     }
 }

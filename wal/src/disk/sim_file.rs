@@ -1,7 +1,7 @@
 //! A file of the simulated disk: its contents as the process sees them, and the contents that would survive a
 //! crash.
 //!
-//! Owned by the [`SimDisk`](super::SimDisk) that has a directory entry for it. An open handle keeps an
+//! Owned by the [`SimDisk`] that has a directory entry for it. An open handle keeps an
 //! unlinked file alive.
 
 use std::collections::BTreeMap;

@@ -395,7 +395,7 @@ impl GroupCoordinator {
         self.reply(waiter, GroupResponse::JoinGroup(response));
     }
 
-    /// Removes a group from the map so that it can be modified and then [`put_group`](Self::put) back.
+    /// Removes a group from the map so that it can be modified and then [put](Self::put_group) back.
     pub(crate) fn take_group(&mut self, group: &str) -> Option<Group> {
         self.groups.remove(group)
     }

@@ -48,11 +48,11 @@ pub struct PartitionView {
     pub group: RaftGroupId,
     /// All replicas, including those being added or removed, with the preferred leader first.
     pub replicas: Arc<[Replica]>,
-    /// The replicas being added (see [`Partition::adding`]).
+    /// The replicas being added (see [`crate::state::Partition::adding`]).
     pub adding: Arc<[Replica]>,
-    /// The replicas being removed (see [`Partition::removing`]).
+    /// The replicas being removed (see [`crate::state::Partition::removing`]).
     pub removing: Arc<[Replica]>,
-    /// See [`Partition::base_index`].
+    /// See [`crate::state::Partition::base_index`].
     pub base_index: RaftIndex,
     /// The replicas that a joining replica uses as the Raft group's initial configuration.
     pub base: Arc<[Replica]>,

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct ConsumerWatch {
     sources: BTreeMap<String, SourceWatch>,
-    /// See [`Consumers`].
+    /// The groups that read these topics, but whose offsets the mirror does not copy.
     pub(super) unselected_groups: BTreeSet<String>,
     pub(super) partly_promoted_groups: BTreeMap<String, String>,
     pub(super) visibility_warnings: BTreeSet<String>,

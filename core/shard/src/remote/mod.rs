@@ -2,7 +2,7 @@
 //! [`ShardContext`], because fetches, offset lookups, share groups and retention all read objects.
 //!
 //! A read never waits. If its footer or block is not in the cache, it starts a load and returns
-//! [`Unavailable::Loading`]. The load belongs to the cache, so it outlives the request that started it. When
+//! [`RemoteReadError::Loading`]. The load belongs to the cache, so it outlives the request that started it. When
 //! it ends, the partition's waiting requests are woken and read again.
 //!
 //! `wal/src/tiered/cache.rs` holds the loaded data within its memory limit, `loads` fills it, and

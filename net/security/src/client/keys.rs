@@ -4,6 +4,8 @@
 //! unknown key with a security prefix is rejected, because it is probably a typo that would leave the
 //! connection less secure than intended.
 
+use chronik_text::suggest::edit_distance;
+
 use super::PropertiesError;
 use super::properties::Property;
 
@@ -88,20 +90,6 @@ pub(super) fn check(property: &Property) -> Result<(), PropertiesError> {
         SUPPORTED_KEYS.iter().chain(&IGNORED_KEYS).min_by_key(|known| edit_distance(&truncated_key, known));
     let remedy = format!("the nearest known key is {}", nearest.copied().unwrap_or_default());
     Err(PropertiesError::new(property.line, format!("{truncated_key} is not known"), remedy))
-}
-
-/// Returns the Levenshtein distance between two strings.
-fn edit_distance(left: &str, right: &str) -> usize {
-    let mut row: Vec<usize> = (0..=right.chars().count()).collect();
-    for (index, l) in left.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], index + 1);
-        for (column, r) in right.chars().enumerate() {
-            let substitution_cost = diagonal + usize::from(l != r);
-            diagonal = row[column + 1];
-            row[column + 1] = substitution_cost.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row.last().copied().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 //! may only append fields to a handshake message.
 //!
 //! Layout of a handshake, little-endian: versions min u16, max u16; shard count u16; source shard u16; node
-//! i32; dialled node i32; incarnation u64; directory [16]; cluster [32], zero-padded, all zero for none;
+//! i32; dialled node i32; incarnation u64; directory, 16 bytes; cluster, 32 bytes, zero-padded, all zero for none;
 //! address length u16 (0 for none), address. Layout of a refusal: code u16, then UTF-8 text.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@
 //! `Completion`.
 //!
 //! Reading order: [`tasks`], [`timers`], [`operations`] (operations in flight), [`kernel`] (submission),
-//! [`ready`] (descriptor readiness), [`file`].
+//! [`ready`] (descriptor readiness), [`mod@file`].
 //!
 //! Invariants:
 //! - No borrow is held while a task runs or is dropped.
