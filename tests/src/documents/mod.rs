@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::paths;
 
+mod examples;
 pub mod tables;
 
 /// Directories that contain none of our pages.

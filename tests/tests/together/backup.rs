@@ -10,17 +10,17 @@ use chronik_tests::process::{Process, eventually};
 use chronik_tests::{http, lock, paths};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-const SERVER: &str = "target/release/chronik-server";
+const SERVER: &str = "chronik-server";
 
 /// A directory in which the commands of the page run.
 pub(super) struct Workdir(pub(super) tempfile::TempDir);
 
 impl Workdir {
     fn command(&self, line: &str) -> Command {
+        let path =
+            format!("{}:{}", server_binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("sh");
-        command
-            .args(["-ec", &line.replace(SERVER, server_binary().to_str().unwrap())])
-            .current_dir(self.0.path());
+        command.args(["-ec", line]).env("PATH", path).current_dir(self.0.path());
         command
     }
 

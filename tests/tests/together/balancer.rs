@@ -29,7 +29,7 @@ fn status(cluster: &Cluster) -> Value {
 }
 
 #[track_caller]
-fn wait(cluster: &Cluster, what: &str, condition: impl Fn() -> bool) {
+fn wait(cluster: &Cluster, what: &str, mut condition: impl FnMut() -> bool) {
     let holds = poll_until(TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(150));
         condition()
@@ -88,6 +88,10 @@ fn the_command_does_what_the_status_suggests() {
         plan["bytes"] == 0 && busiest[1].as_u64() < busiest[0].as_u64() && counts(&cluster, "hot", 1).1 == 6,
         "{plan}"
     );
+    let (dry_run, mut page) = ("cluster rebalance --by load --dry-run", Page::load("core/docs/balancer.md"));
+    wait(&cluster, "the plan is that of the page", || {
+        page.shows_output(dry_run, &cluster.run_command(dry_run))
+    });
     for (config, text) in
         [("disk.percent=200", "95"), ("excluded.topics=a|b", "prefixes"), ("enabled=true", "balancer.enable")]
     {

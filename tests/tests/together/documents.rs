@@ -188,30 +188,43 @@ fn generated_tables_match_the_code() {
     assert!(wrongly_listed.is_empty(), "the page lists supported APIs as missing: {wrongly_listed:?}");
 }
 
-/// Third-party programs. The manual may show their commands, but this test does not check their arguments.
-const THIRD_PARTY_PROGRAMS: [&str; 22] = [
+/// Third-party programs and shell keywords. The manual may show their commands, but this test does not check their arguments.
+const THIRD_PARTY_PROGRAMS: &[&str] = &[
     "apt",
+    "base64",
+    "cd",
     "chromium",
+    "cp",
     "curl",
     "docker",
+    "done",
+    "dpkg-deb",
+    "echo",
     "export",
+    "for",
+    "git",
+    "head",
     "helm",
+    "install",
     "kcat",
     "keytool",
     "kubectl",
+    "mkdir",
     "mv",
     "openssl",
     "pidof",
     "podman",
+    "prometheus",
     "promtool",
+    "rm",
+    "scp",
     "sed",
     "seq",
+    "ssh",
     "sudo",
     "systemctl",
     "tail",
     "tar",
-    "cd",
-    "git",
 ];
 
 /// Returns the Kafka scripts that `works-with.md` lists as tested.

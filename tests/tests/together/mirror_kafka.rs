@@ -42,11 +42,10 @@ fn documented_migration_from_kafka_survives_a_node_kill() {
     let [_, _, copy, _, cutover_commands, stop] = &page.commands()[..] else {
         panic!("{:?}", page.commands())
     };
-    let path = |line: &String| line.replace("chronik-server", "target/release/chronik-server");
     let import = format!("chronik-server config import {}", kafka.properties(1).display());
-    assert!(workdir.run(&path(&import)).contains("wrote node.toml; start the node with"));
-    let rejection = workdir
-        .try_run(&format!("target/release/chronik-server start --data-dir {}", kafka.data_dir().display()));
+    assert!(workdir.run(&import).contains("wrote node.toml; start the node with"));
+    let rejection =
+        workdir.try_run(&format!("chronik-server start --data-dir {}", kafka.data_dir().display()));
     assert!(String::from_utf8_lossy(&rejection.stderr).contains("is a log directory of Apache Kafka"));
 
     let mut cluster = Cluster::prepare(
@@ -63,10 +62,7 @@ fn documented_migration_from_kafka_survives_a_node_kill() {
     cluster.start_all();
     let mirror_address = cluster.bootstrap();
     let run_lines = |lines: &[String]| {
-        lines
-            .iter()
-            .map(|line| workdir.run(&format!("{} -b {mirror_address}", path(line))))
-            .collect::<String>()
+        lines.iter().map(|line| workdir.run(&format!("{line} -b {mirror_address}"))).collect::<String>()
     };
 
     let (started, killed) = (workdir.0.path().join("started"), workdir.0.path().join("killed"));

@@ -28,12 +28,8 @@ impl Fixture {
         self.0.0.path().join(name).display().to_string()
     }
 
-    fn with_server_path(command: &str) -> String {
-        command.replace("chronik-server", "target/release/chronik-server")
-    }
-
     fn run(&self, command: &str) -> String {
-        self.0.run(&Self::with_server_path(command))
+        self.0.run(command)
     }
 
     fn create_stores(&self) {
@@ -105,7 +101,7 @@ impl Fixture {
 
     fn start_node(&self, start: &str, id: usize) -> Process {
         let start = start.replace("node-1", &format!("node-{id}"));
-        self.0.spawn(&Self::with_server_path(&start), id)
+        self.0.spawn(&start, id)
     }
 }
 
@@ -174,7 +170,7 @@ fn two_applications_migrate_from_a_secured_kafka_one_at_a_time() {
     let run_lines =
         |lines: &[String]| lines.iter().map(|line| fixture.run(&as_admin(line))).collect::<String>();
     let wait_healthy = || {
-        let health = Fixture::with_server_path(&as_admin("chronik-server cluster health"));
+        let health = as_admin("chronik-server cluster health");
         eventually("the cluster is healthy", 2 * TIMEOUT, || fixture.0.try_run(&health).status.success());
     };
     let mut restart = |id: usize| {

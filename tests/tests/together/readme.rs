@@ -72,9 +72,9 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     assert_eq!(outputs[2].trim(), "1000");
 
     let monitoring = Page::load("core/docs/monitoring.md");
-    let operations = Page::load("core/docs/operations.md");
+    let admin_endpoint = Page::load("core/docs/admin-endpoint.md");
     let get = |url: &str| run(url, Command::new("curl").args(["--fail", "--silent", "--show-error", url]));
-    let urls = operations.rows_after("## Watching a node");
+    let urls = admin_endpoint.rows_after("# Admin endpoint");
     assert_eq!(urls.len(), 10);
     let responses: Vec<String> = urls.iter().map(|row| get(row[0].trim_matches('`'))).collect();
     let types = responses[0].lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));

@@ -37,9 +37,10 @@ fn a_topic_is_tiered_and_restored_as_the_pages_show() {
     let mut node = start_node();
     let blocks = Page::load("core/docs/restore.md").commands();
     let [dry_run, restore] = &blocks.concat()[..] else { panic!("{blocks:?}") };
-    assert!(
-        workdir.run(dry_run).starts_with("would restore") && !workdir.try_run(&inspect[0]).status.success()
-    );
+    let plan = workdir.run(dry_run).replace(workdir.0.path().to_str().unwrap(), "/srv/chronik");
+    assert!(plan.starts_with("would restore") && !workdir.try_run(&inspect[0]).status.success());
+    let mut page = Page::load("core/docs/restore.md");
+    assert!(page.shows_output("cluster restore --from ./bucket --dry-run", &plan), "{plan}");
     assert!(workdir.run(restore).contains("events  tiered  1           1000"));
     assert_eq!(workdir.run(consume), "1000\n");
     stop(&mut node);

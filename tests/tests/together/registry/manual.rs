@@ -43,7 +43,7 @@ fn a_newcomer_follows_the_page() {
     run("the browser", browser.arg("http://127.0.0.1:9680/topics/orders"));
     read_and_break(&workdir, read, 1);
     workdir.run(&validate[0]);
-    let rejected = workdir.try_run("echo plain | target/release/chronik-server produce payments");
+    let rejected = workdir.try_run("echo plain | chronik-server produce payments");
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("has no schema id"), "{rejected:?}");
 }
 
