@@ -43,7 +43,7 @@ const JOB_BATCHES_MAX: usize = 256;
 /// A compressed batch that is converted counts as this many times its size, because it may grow.
 const CONVERSION_GROWTH: usize = 16;
 
-/// Size from which a snappy batch needs a permit. librdkafka sends one block, which is decompressed whole.
+/// Size from which a snappy batch needs a permit. It may be one block that has to be decompressed whole.
 const LARGE_SNAPPY_BYTES: usize = 256 << 10;
 
 /// What a batch still needs. One that needs nothing is queued only to preserve the order.

@@ -15,6 +15,7 @@
 #[doc(hidden)]
 pub mod permit;
 mod snappy;
+mod snappy_parts;
 #[cfg(test)]
 mod tests;
 
@@ -153,8 +154,8 @@ pub fn decompress(codec: Compression, input: &[u8], caps: &DecompressCaps) -> Re
 }
 
 /// Calls `read` with a decoder of the payload, which `read` must consume to the end. Uses only the memory
-/// that the codec needs: a window of at most 128 MiB, or for snappy one block within the size limit of
-/// [`DecompressCaps::default`].
+/// that the codec needs: a window of at most 128 MiB, or for snappy about 1 MiB. A snappy block whose copies reach
+/// far back is held whole, within the size limit of [`DecompressCaps::default`].
 ///
 /// # Errors
 /// Any error of `read`, or [`CompressError::Damaged`] if the compressed stream is truncated or followed by

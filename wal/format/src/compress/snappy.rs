@@ -14,6 +14,7 @@ use std::io;
 
 use bytes::{BufMut, BytesMut};
 
+use super::snappy_parts::Parts;
 use super::{CompressError, Compression, too_large};
 
 const STREAM_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
@@ -72,10 +73,11 @@ impl<'a> RawBlocks<'a> {
     }
 }
 
-/// A reader that decompresses either framing one block at a time.
+/// A reader that decompresses either framing one block at a time, and a large block in parts.
 pub(super) struct BlockDecoder<'a> {
     input: &'a [u8],
     blocks: Option<RawBlocks<'a>>,
+    parts: Option<Parts<'a>>,
     block: Vec<u8>,
     block_position: usize,
     block_bytes_max: usize,
@@ -83,7 +85,7 @@ pub(super) struct BlockDecoder<'a> {
 
 impl<'a> BlockDecoder<'a> {
     pub(super) fn new(input: &'a [u8], block_bytes_max: usize) -> Self {
-        Self { input, blocks: None, block: Vec::new(), block_position: 0, block_bytes_max }
+        Self { input, blocks: None, parts: None, block: Vec::new(), block_position: 0, block_bytes_max }
     }
 
     /// Decompresses the next non-empty block. Returns false at the end of the input.
@@ -92,15 +94,28 @@ impl<'a> BlockDecoder<'a> {
             Some(blocks) => blocks,
             None => RawBlocks::new(self.input)?,
         };
-        self.block.clear();
-        self.block_position = 0;
-        while self.block.is_empty()
-            && let Some(block) = blocks.next()?
-        {
-            append_block(block, &mut self.block, self.input, self.block_bytes_max)?;
+        while self.block_position == self.block.len() {
+            let part = self.parts.as_mut().and_then(|parts| parts.next(&self.block));
+            self.block.clear();
+            self.block_position = 0;
+            if let Some((part, repeated_bytes)) = part {
+                append_block(&part, &mut self.block, self.input, self.block_bytes_max)?;
+                self.block_position = repeated_bytes;
+                continue;
+            }
+            let Some(block) = blocks.next()? else { break };
+            self.parts = Parts::new(block, self.block_bytes_max);
+            if self.parts.is_none() {
+                append_block(block, &mut self.block, self.input, self.block_bytes_max)?;
+            }
         }
         self.blocks = Some(blocks);
-        Ok(!self.block.is_empty())
+        Ok(self.block_position < self.block.len())
+    }
+
+    #[cfg(test)]
+    pub(super) fn held_bytes(&self) -> usize {
+        self.block.capacity()
     }
 }
 

@@ -105,6 +105,38 @@ fn snappy_is_read_raw_and_framed() {
 }
 
 #[test]
+fn a_large_raw_snappy_block_is_streamed_in_parts() {
+    let stream = |block: &[u8]| {
+        let (mut decoder, mut output) = (snappy::BlockDecoder::new(block, 1 << 30), Vec::new());
+        decoder.read_to_end(&mut output).ok().map(|_| (output, decoder.held_bytes()))
+    };
+    let line = |number: u64| {
+        let noise = format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).repeat(number as usize % 3);
+        format!("{number} {noise} {}\n", "text ".repeat(number as usize % 400))
+    };
+    let input = String::from_iter((0..8_000).map(line)).into_bytes();
+    let block = snap::raw::Encoder::new().compress_vec(&input).unwrap();
+    let (output, held_bytes) = stream(&block).unwrap();
+    assert!(output == input && input.len() > 7 << 20 && held_bytes < 3 << 20, "{held_bytes}");
+
+    // A last element that copies one byte from far back, as some encoders write them, or from before the beginning.
+    let longer = snap::raw::Encoder::new().compress_vec(&[&input[..], b"x"].concat()).unwrap();
+    for distance in [1, 70_000, 1_500_000, input.len(), input.len() + 1, 0] {
+        let block = [&longer[..4], &block[4..], &[3], &(distance as u32).to_le_bytes()].concat();
+        let expected = snap::raw::Decoder::new().decompress_vec(&block).ok();
+        assert_eq!(expected.is_some(), (1..=input.len()).contains(&distance));
+        assert!(stream(&block).map(|(output, _)| output) == expected, "{distance}");
+    }
+    for position in (0..block.len()).step_by(block.len() / 20) {
+        let mut flipped = block.clone();
+        flipped[position] ^= 0x83;
+        let expected = snap::raw::Decoder::new().decompress_vec(&flipped).ok();
+        assert!(stream(&flipped).map(|(output, _)| output) == expected, "{position}");
+        assert!(position == 0 || stream(&block[..position]).is_none(), "{position}");
+    }
+}
+
+#[test]
 fn snappy_lengths_are_validated() {
     let caps = DecompressCaps::default();
     // A raw block with a one-byte literal that declares 100 MiB.
