@@ -76,6 +76,7 @@ pub(super) struct ClientRequests {
     offset_requests: BTreeMap<u64, PendingOffsets>,
     /// The offset that each lookup in the object store has reached, by partition, request and item.
     remote_searches: BTreeMap<(RaftGroupId, u64, usize), KafkaOffset>,
+    batch_searches: remote_offsets::BatchSearches,
     /// The deadlines of the requests that have waited for the object store.
     search_deadlines: BTreeMap<u64, u64>,
     deletes: BTreeMap<u64, PendingDelete>,

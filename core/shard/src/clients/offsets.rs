@@ -201,10 +201,11 @@ impl ClientRequests {
         done: FileDone,
     ) {
         let FileDone::FoundTime(result) = done else { return };
-        let Some(query) = self.offset_requests.get(&request).and_then(|p| p.queries.get(item).copied())
-        else {
+        let query = self.offset_requests.get(&request).and_then(|p| p.queries.get(item).copied());
+        if self.on_batch_searched(context, (request, item), query, result.as_ref().ok().copied().flatten()) {
             return;
-        };
+        }
+        let Some(query) = query else { return };
         let response = match result {
             Ok(Some(record)) => match context.partitions.get(&query.group) {
                 Some(partition) => Some(record_outcome(Some(record), partition)),

@@ -1,19 +1,32 @@
 //! The lookups by timestamp that wait for the object store. Runs on the shard.
 //!
 //! A lookup searches the objects first, because they hold the older records. It continues in the partition's
-//! files and tail only if they have no match.
+//! files and tail only if they have no match. A compressed batch is searched on a helper thread.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chronik_net_codec::ErrorCode;
+use chronik_wal::partition::FileJob;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::ClientRequests;
 use super::offsets::{record_outcome, visible_end_offset};
-use crate::Timer;
 use crate::context::ShardContext;
 use crate::message::{OffsetOutcome, OffsetQuery};
-use crate::remote::RemoteReadError;
+use crate::remote::{RemoteReadError, TimeMatch};
+use crate::{Job, JobOwner, Timer};
+
+/// Maximum number of a shard's searches in compressed batches, each of which keeps a block of the cache alive.
+const BATCH_SEARCHES_MAX: usize = 4;
+
+/// The searches in compressed batches of objects.
+#[derive(Debug, Default)]
+pub(crate) struct BatchSearches {
+    /// By request and item: the offset after the batch that a job is searching.
+    running: BTreeMap<(u64, usize), KafkaOffset>,
+    /// The keys of the waiting searches that need a job.
+    queued: VecDeque<(RaftGroupId, u64, usize)>,
+}
 
 /// The outcome of searching a partition's objects.
 pub(super) enum RemoteSearch {
@@ -21,6 +34,17 @@ pub(super) enum RemoteSearch {
     /// The search continues when the partition's waiting requests are woken.
     Pending,
     NoMatch,
+}
+
+fn outcome_if_visible(
+    context: &ShardContext,
+    query: &OffsetQuery,
+    record: (KafkaOffset, i64),
+) -> OffsetOutcome {
+    let Some(partition) = context.partitions.get(&query.group) else {
+        return OffsetOutcome::rejected(context.missing_partition_error(query.group));
+    };
+    record_outcome((record.0 < visible_end_offset(partition, query.isolation)).then_some(record), partition)
 }
 
 impl ClientRequests {
@@ -35,15 +59,25 @@ impl ClientRequests {
     ) -> RemoteSearch {
         match context.find_time_remote(query.group, query.timestamp, &mut from) {
             Ok(None) => RemoteSearch::NoMatch,
-            Ok(Some(record)) => {
-                let partition = &context.partitions[&query.group];
-                let is_visible = record.0 < visible_end_offset(partition, query.isolation);
-                RemoteSearch::Known(record_outcome(is_visible.then_some(record), partition))
+            Ok(Some(TimeMatch::Record(record))) => {
+                RemoteSearch::Known(outcome_if_visible(context, query, record))
+            }
+            Ok(Some(TimeMatch::Compressed(batch, next)))
+                if self.batch_searches.running.len() < BATCH_SEARCHES_MAX =>
+            {
+                let job = FileJob::or_search_batches(None, query.timestamp, from, vec![batch]);
+                context.start_job(
+                    JobOwner::Offsets { request, item },
+                    Job::File(job.expect("there is a batch")),
+                );
+                self.batch_searches.running.insert((request, item), next);
+                RemoteSearch::Pending
             }
             Err(RemoteReadError::Failed) => {
                 RemoteSearch::Known(OffsetOutcome::rejected(ErrorCode::KafkaStorageError))
             }
-            Err(RemoteReadError::Loading) => {
+            waiting @ (Ok(Some(TimeMatch::Compressed(..))) | Err(RemoteReadError::Loading)) => {
+                self.batch_searches.queued.extend(waiting.is_ok().then_some((query.group, request, item)));
                 self.remote_searches.insert((query.group, request, item), from);
                 let timeout_ms = context.config.remote_list_offsets_request_timeout_ms.unsigned_abs();
                 let deadline_ms =
@@ -52,6 +86,34 @@ impl ClientRequests {
                 RemoteSearch::Pending
             }
         }
+    }
+
+    /// Handles the result of a job, if it has searched a batch of an object. Returns whether it has.
+    pub(super) fn on_batch_searched(
+        &mut self,
+        context: &mut ShardContext,
+        (request, item): (u64, usize),
+        query: Option<OffsetQuery>,
+        found: Option<(KafkaOffset, i64)>,
+    ) -> bool {
+        let Some(next) = self.batch_searches.running.remove(&(request, item)) else { return false };
+        match query.zip(found) {
+            Some((query, record)) => self.complete_search(
+                context,
+                request,
+                item,
+                Some(outcome_if_visible(context, &query, record)),
+            ),
+            None => self.search_again(context, request, item, next),
+        }
+        while self.batch_searches.running.len() < BATCH_SEARCHES_MAX
+            && let Some(key) = self.batch_searches.queued.pop_front()
+        {
+            if let Some(from) = self.remote_searches.remove(&key) {
+                self.search_again(context, key.1, key.2, from);
+            }
+        }
+        true
     }
 
     /// Continues the searches in these partitions.

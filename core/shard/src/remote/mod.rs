@@ -30,7 +30,7 @@ use chronik_wal::tiered::{ObjectId, ObjectKey, ObjectList, StoreError, StoreRequ
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use self::loads::Load;
-pub(crate) use self::reading::RemoteBatches;
+pub(crate) use self::reading::{RemoteBatches, TimeMatch};
 use crate::context::ShardContext;
 use crate::partition::Partition;
 use crate::replication::{Budget, Budgets};

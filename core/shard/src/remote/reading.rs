@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_wal::batch::batches;
+use chronik_wal::compress::Compression;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::AbortedTransaction;
 use chronik_wal::records::find_timestamp;
@@ -27,6 +28,14 @@ pub(crate) struct RemoteBatches {
     pub(crate) next: KafkaOffset,
     /// The aborted transactions that overlap the batches, sorted by first offset.
     pub(crate) aborted: Vec<AbortedTransaction>,
+}
+
+/// What a search by timestamp has found.
+pub(crate) enum TimeMatch {
+    /// A record's offset and timestamp.
+    Record((KafkaOffset, i64)),
+    /// A batch that a helper thread must search, and the offset after it.
+    Compressed(Bytes, KafkaOffset),
 }
 
 impl ShardContext {
@@ -214,14 +223,13 @@ impl ShardContext {
         }
     }
 
-    /// Returns the offset and timestamp of the first record at or after `timestamp`, among those between
-    /// `from` and the local start. Advances `from` past the records that do not match.
+    /// Finds the first record at or after `timestamp`, among those between `from` and the local start. Advances `from` past the records that do not match.
     pub(crate) fn find_time_remote(
         &mut self,
         group: RaftGroupId,
         timestamp: i64,
         from: &mut KafkaOffset,
-    ) -> Result<Option<(KafkaOffset, i64)>, RemoteReadError> {
+    ) -> Result<Option<TimeMatch>, RemoteReadError> {
         let Some(partition) = self.partitions.get(&group) else { return Ok(None) };
         let end = partition.local_start();
         *from = partition.log_start.max(*from);
@@ -239,13 +247,17 @@ impl ShardContext {
                 }
             }
             let (key, _, block) = self.block_at(group, *from)?;
-            for (_, batch) in
-                batches(&block.data).flatten().filter(|(info, _)| info.max_timestamp >= timestamp)
-            {
+            for (info, batch) in batches(&block.data).flatten() {
+                if info.max_timestamp < timestamp || info.next_offset() <= *from {
+                    continue;
+                }
+                if info.compression() != Ok(Compression::None) {
+                    return Ok(Some(TimeMatch::Compressed(block.data.slice_ref(batch), info.next_offset())));
+                }
                 if let Some(found) =
                     find_timestamp(batch, timestamp, *from).map_err(|_| RemoteReadError::Failed)?
                 {
-                    return Ok(Some(found));
+                    return Ok(Some(TimeMatch::Record(found)));
                 }
             }
             *from = key.end_offset;

@@ -9,14 +9,14 @@ use chronik_core_coordinator::modern::AutoOffsetReset;
 use chronik_core_coordinator::share::window::{Acquisition, Window};
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{BatchInfo, batches};
-use chronik_wal::partition::{FileDone, FilesError};
+use chronik_wal::partition::{FileDone, FileJob, FilesError};
 use chronik_wal::producer_state::AbortedTransaction;
 use chronik_wal::tail::TailRead;
 use chronik_wal::types::KafkaOffset;
 
 use super::state::SharePartition;
 use crate::context::ShardContext;
-use crate::remote::RemoteReadError;
+use crate::remote::{RemoteReadError, TimeMatch};
 use crate::{Job, JobOwner};
 
 /// Bytes read from files at a time: enough for several fetches.
@@ -38,6 +38,8 @@ pub(super) enum PendingRead {
     /// A search by timestamp for the share group's start offset, with the fallback to use if nothing is
     /// found.
     StartOffset(i64),
+    /// The same search in a compressed batch of an object, with the offset from which it would continue.
+    RemoteStartOffset(KafkaOffset),
 }
 
 /// The batches of one partition in a response.
@@ -59,7 +61,14 @@ impl SharePartition {
             let since_ms = context.now.wall_ms.saturating_sub(age_ms).max(0);
             match context.find_time_remote(self.partition, since_ms, &mut self.remote_search_offset) {
                 Ok(None) => {}
-                Ok(Some((offset, _))) => {
+                Ok(Some(TimeMatch::Compressed(batch, next))) => {
+                    let job =
+                        FileJob::or_search_batches(None, since_ms, self.remote_search_offset, vec![batch]);
+                    self.pending_read = Some(PendingRead::RemoteStartOffset(next));
+                    return context
+                        .start_job(JobOwner::Share(self.number), Job::File(job.expect("there is a batch")));
+                }
+                Ok(Some(TimeMatch::Record((offset, _)))) => {
                     self.window = Some(Window::new(settings, offset.0, &[]));
                     return;
                 }
@@ -222,6 +231,10 @@ impl SharePartition {
                     &[],
                 ));
             }
+            (Some(PendingRead::RemoteStartOffset(next)), FileDone::FoundTime(Ok(found))) => match found {
+                Some((offset, _)) => self.window = Some(Window::new(self.settings(context), offset.0, &[])),
+                None => self.remote_search_offset = next,
+            },
             // The log start has moved past this offset. The next attempt starts at the new log start.
             (
                 _,

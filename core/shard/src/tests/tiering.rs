@@ -9,6 +9,8 @@ use chronik_core_metadata::names::SHARE_STATE;
 use chronik_net_codec::ErrorCode;
 use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
 use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use chronik_wal::compress::{Compression, CompressionLevels};
+use chronik_wal::records::BatchBuilder;
 use chronik_wal::tiered::claim::Claim;
 use chronik_wal::tiered::{
     Backup, History, Listing, ObjectKey, Selector, StoreError, StoreRequest, StoreResponse, layout,
@@ -419,6 +421,34 @@ fn a_node_that_may_have_missed_a_recovery_leaves_the_store_alone_until_its_metad
         cluster.heal();
         assert!(uploads_a_batch(&mut cluster), "{was_cut_off}");
     }
+}
+
+#[test]
+fn compressed_batches_in_the_store_are_searched_by_time_on_helper_threads() {
+    let (mut rig, group) = tiered_rig();
+    let first_ms = WALL_MS + 10 * RECORDS;
+    let mut builder = BatchBuilder::new().compression(Compression::Gzip, CompressionLevels::default());
+    (0..20).for_each(|number| _ = builder.push(first_ms + number, None, Some(b"value")));
+    rig.produce(group, builder.build().unwrap());
+    rig.produce_batches(group, 80, RECORD_BYTES);
+    rig.advance(8_000);
+    assert!(tiering_offsets(&mut rig, group)[1] > RECORDS + 20);
+    assert_eq!(rig.list_offset(group, first_ms + 7).offset.0, RECORDS + 7);
+
+    rig.hold_jobs = true;
+    let query = |number| OffsetQuery {
+        group,
+        timestamp: first_ms + number,
+        isolation: Isolation::ReadUncommitted,
+        current_epoch: LeaderEpoch::UNKNOWN,
+    };
+    let call = rig.send(Request::ListOffsets((0..20).map(query).collect()));
+    rig.advance(100);
+    assert!(rig.take_reply(call).is_none(), "the shard does not decompress");
+    rig.hold_jobs = false;
+    rig.advance(100);
+    let Some(Reply::Offsets(outcomes)) = rig.take_reply(call) else { panic!("no offsets") };
+    assert!(outcomes.iter().map(|outcome| outcome.offset.0).eq(RECORDS..RECORDS + 20), "{outcomes:?}");
 }
 
 #[test]
