@@ -10,10 +10,11 @@ use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::membership::{ReplicaMessage, ReplicaReport, ReplicaStatus};
 use chronik_core_metadata::snapshot::PartitionView;
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId};
 
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
+use crate::partition::Partition;
 use crate::{Shard, Timer};
 
 /// Interval at which a chosen replica checks whether its last writes as an earlier member are durable.
@@ -59,19 +60,24 @@ impl ShardContext {
         recovery.is_some_and(|recovery| recovery.survivors.iter().any(|survivor| survivor.node == node))
     }
 
-    /// Returns the other nodes that are up and have a survivor of a partition that is being recovered. They can repair
-    /// the chosen copy. A replica that was given up cannot: it may have compacted records away in favour of lost ones.
+    /// Returns the other nodes that are up and have an earlier member that can repair the copy which a recovery has
+    /// chosen. With compaction, only a survivor can, because others may have removed records in favour of lost ones.
     pub(crate) fn surviving_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
         let key = self.partition_key(group).filter(|_| self.is_continuing_a_copy(group));
         let recovery = key.and_then(|key| self.snapshot.recovery(key));
+        let is_never_compacted = |partition: &Partition| {
+            !partition.is_compacted() && partition.files.compacted_to() == KafkaOffset(0)
+        };
+        let view = self.partition_view(group).filter(|_| recovery.is_some());
+        let given_up = view.filter(|_| self.partitions.get(&group).is_some_and(is_never_compacted));
         let survives = |replica: &&Replica| {
             replica.node != self.node
                 && self.nodes_up.contains(&replica.node)
                 && !self.snapshot.is_lost(**replica)
         };
-        recovery
-            .into_iter()
-            .flat_map(|recovery| recovery.survivors.iter().filter(survives))
+        (recovery.into_iter().flat_map(|recovery| &recovery.survivors))
+            .chain(given_up.into_iter().flat_map(|view| &*view.replicas))
+            .filter(survives)
             .map(|replica| replica.node)
             .collect()
     }

@@ -290,6 +290,10 @@ impl Replication {
             }
             _ => (false, false),
         };
+        // A learner of the only voter may have the only intact copy of a segment. If it cannot repair that, it may go.
+        let removes_second_copy = configuration.voters.len() == 1
+            && matches!(step, Step::Change(MemberChange::Remove(_)) if !removes_voter && !is_replaced)
+            && !context.retained_replica_checks.is_unrepairable(group);
         let gives_up_copy = step == Step::Reached || removes_voter && !is_replaced;
         if gives_up_copy && context.may_lack_records(group) {
             return;
@@ -316,6 +320,10 @@ impl Replication {
             && context.is_continuing_a_copy(group)
             && !context.verify_retained_replica(group, target)
         {
+            round.made_progress = true;
+            return;
+        }
+        if removes_second_copy && !context.verify_retained_replica(group, &own) {
             round.made_progress = true;
             return;
         }

@@ -31,13 +31,22 @@ fn a_recovered_copy_is_repaired_from_the_other_survivors() {
 
 /// That replica's log is longer, so on a compacted topic it lacks the values that lost records have replaced.
 #[test]
-fn a_replica_that_was_given_up_does_not_repair_the_recovered_copy() {
+fn a_replica_that_was_given_up_repairs_the_recovered_copy_only_without_compaction() {
+    [false, true].into_iter().for_each(return_given_up_replicas);
+}
+
+fn return_given_up_replicas(is_compacted: bool) {
     let _machine = lock::machine_shared();
     let mut cluster = start("given-up-source");
     ["reading a segment failed", "cannot be repaired"]
         .into_iter()
         .for_each(|error| cluster.allow_in_log(error));
     fill_segments(&mut cluster, &[1, 4, 5]);
+    if is_compacted {
+        cluster.run_command(
+            "topic alter t --config cleanup.policy=compact --config min.compaction.lag.ms=3600000",
+        );
+    }
     [1, 4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
     corrupt_oldest_segment(&cluster, 1);
     let corrupt = fs::read(oldest_segment(&cluster, 1)).unwrap();
@@ -49,11 +58,20 @@ fn a_replica_that_was_given_up_does_not_repair_the_recovered_copy() {
             .contains("recovered 1")
     });
     [4, 5].into_iter().for_each(|node| _ = cluster.restart(node));
+    if !is_compacted {
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        return assert_eq!(cluster.readable("t"), 5);
+    }
     // The restart clears the failures of earlier attempts.
     cluster.stop(1);
     cluster.restart(1);
     wait_for_problem(&mut cluster, "cannot be repaired");
     assert!(fs::read(oldest_segment(&cluster, 1)).unwrap() == corrupt);
+    cluster.stop(1);
+    cluster.wait("the partition continues on a returned replica", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster recover-partitions --topic t --accept-loss").1.contains("recovered 1")
+    });
+    assert_eq!(cluster.readable("t"), 5);
 }
 
 #[test]

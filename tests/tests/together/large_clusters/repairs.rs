@@ -61,6 +61,30 @@ fn a_partition_with_two_replicas_has_a_leader_while_one_is_refilled() {
 }
 
 #[test]
+fn a_cancelled_move_first_repairs_the_only_replica_from_what_it_has_copied() {
+    let _machine = lock::machine_shared();
+    for (offset, is_copied) in [(0, true), (3, false)] {
+        let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "1000");
+        let mut cluster =
+            Cluster::start_with("cancelled-copy", options.kafka("log.scrub.bytes.per.second", "0"));
+        ["reading a segment failed", "cannot be repaired"]
+            .into_iter()
+            .for_each(|error| cluster.allow_in_log(error));
+        fill_segments(&mut cluster, &[1]);
+        cluster.run_command("topic alter t --config follower.replication.throttled.replicas=*");
+        cluster.reassign("t", &[2]);
+        cluster.wait("the first record is copied", FORMATION_TIMEOUT, |cluster| {
+            fs::metadata(oldest_segment(cluster, 2)).is_ok_and(|file| file.len() > 600_000)
+        });
+        let path = cluster.data_dir(1).join(format!("data/t-0/{offset:020}.log"));
+        fs::File::options().write(true).open(&path).unwrap().write_all_at(b"y", 300_000).unwrap();
+        cluster.reassign("t", &[1]);
+        cluster.wait("the move is cancelled", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [1]);
+        assert_eq!(fs::read(&path).unwrap()[300_000] == b'x', is_copied);
+    }
+}
+
+#[test]
 fn a_node_that_dies_before_a_refill_can_be_drained() {
     let _machine = lock::machine_shared();
     let mut cluster = start_repaired("refill-and-drain");

@@ -12,7 +12,7 @@ use chronik_net_codec::peer_protocol::REPLICA_VERIFICATION_FROM;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::wire::RepairMessage;
-use super::{RESPONSE_TIMEOUT_MS, SOURCE_READS_MAX, send_repair_message};
+use super::{CorruptSegment, RESPONSE_TIMEOUT_MS, SOURCE_READS_MAX, send_repair_message};
 use crate::context::ShardContext;
 use crate::storage::Storage;
 
@@ -30,6 +30,8 @@ struct RetainedReplicaCheck {
     end: KafkaOffset,
     is_in_flight: bool,
     retry_at_ms: u64,
+    /// Whether the check has reached a corrupt segment that no reachable replica can supply.
+    is_unrepairable: bool,
 }
 
 /// The checks of the partitions that a shard leads.
@@ -39,6 +41,10 @@ pub(crate) struct RetainedReplicaChecks(BTreeMap<RaftGroupId, RetainedReplicaChe
 impl RetainedReplicaChecks {
     pub(crate) fn forget(&mut self, group: RaftGroupId) {
         self.0.remove(&group);
+    }
+
+    pub(crate) fn is_unrepairable(&self, group: RaftGroupId) -> bool {
+        self.0.get(&group).is_some_and(|check| check.is_unrepairable)
     }
 }
 
@@ -74,6 +80,7 @@ impl ShardContext {
                     end,
                     is_in_flight: false,
                     retry_at_ms: 0,
+                    is_unrepairable: false,
                 },
             );
         }
@@ -127,7 +134,11 @@ impl Storage {
         group: RaftGroupId,
         from: KafkaOffset,
     ) {
-        if self.repairs.source_reads >= SOURCE_READS_MAX || self.repairs.has_corrupt_segment(group) {
+        // The only voter reads up to a segment that cannot be repaired, because a learner may repair earlier ones.
+        let is_only_voter = context.voter_count(group) == 1;
+        let awaits_repair =
+            self.repairs.segments_of(group).any(|one| !is_only_voter || !one.is_unrepairable());
+        if self.repairs.source_reads >= SOURCE_READS_MAX || awaits_repair {
             return send_repair_message(context, node, group, &RepairMessage::Verified { from, next: from });
         }
         self.repairs.source_reads += 1;
@@ -143,6 +154,11 @@ impl Storage {
     ) {
         self.repairs.source_reads -= 1;
         let is_intact = progress.errors.is_empty() && !context.lost_files.contains_key(&group);
+        if let Some(check) = context.retained_replica_checks.0.get_mut(&group) {
+            check.is_unrepairable = !is_intact
+                && self.repairs.has_corrupt_segment(group)
+                && self.repairs.segments_of(group).all(CorruptSegment::is_unrepairable);
+        }
         let next = match context.partitions.get(&group).filter(|_| is_intact) {
             // The batches that are not in the files yet are in memory.
             Some(partition) if progress.next_offset >= partition.files.written().next_offset.0 => {

@@ -21,7 +21,7 @@ use chronik_net_codec::peer_protocol::SELF_REPAIR_FROM;
 use chronik_wal::entry::EntryKind;
 use chronik_wal::partition::{FileDone, FilesError, READ_BYTES_MAX, SegmentBounds, SegmentRebuild};
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex};
 
 use self::wire::RepairMessage;
 use super::Storage;
@@ -138,6 +138,11 @@ impl Repairs {
 }
 
 impl ShardContext {
+    /// Returns whether a member has acknowledged an entry to this leader.
+    fn has_acknowledged_entries(&self, group: RaftGroupId, peer: PeerId) -> bool {
+        self.driver.progress(group).iter().any(|member| member.peer == peer && member.matched > RaftIndex(0))
+    }
+
     /// Tells a leader that the local replica is corrupt.
     pub(crate) fn report_corrupt(&mut self, leader: NodeId, group: RaftGroupId) {
         if self.nodes_up.contains(&leader) && !self.has_protocol_version_below(leader, SELF_REPAIR_FROM) {
@@ -273,10 +278,11 @@ impl Storage {
         else {
             return;
         };
-        // Until a new replica has a vote, its node may respond with an earlier replica that a recovery has given up.
+        // Until a new replica has acknowledged an entry, its node may respond with an earlier replica that a recovery has given up.
         let voters =
             context.driver.configuration(group).map_or(&[][..], |configuration| &configuration.voters);
-        let sources = partition.members.iter().filter(|member| voters.contains(&member.peer.0));
+        let exists = |peer: PeerId| voters.contains(&peer.0) || context.has_acknowledged_entries(group, peer);
+        let sources = partition.members.iter().filter(|member| exists(member.peer));
         let reachable = sources.filter_map(|member| context.reachable_node(group, member.peer));
         let others = reachable.chain(context.surviving_nodes(group)).filter(|node| {
             !context.has_protocol_version_below(*node, SELF_REPAIR_FROM)
