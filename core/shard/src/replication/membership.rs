@@ -290,10 +290,10 @@ impl Replication {
             }
             _ => (false, false),
         };
-        // A learner of the only voter may have the only intact copy of a segment. If it cannot repair that, it may go.
+        // A learner of the only voter may have the only intact copy of a segment.
         let removes_second_copy = configuration.voters.len() == 1
-            && matches!(step, Step::Change(MemberChange::Remove(_)) if !removes_voter && !is_replaced)
-            && !context.retained_replica_checks.is_unrepairable(group);
+            && matches!(step, Step::Change(MemberChange::Remove(learner))
+                if !removes_voter && !is_replaced && !context.ends_before_corrupt_entry(group, learner));
         let gives_up_copy = step == Step::Reached || removes_voter && !is_replaced;
         if gives_up_copy && context.may_lack_records(group) {
             return;

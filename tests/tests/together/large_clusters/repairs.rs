@@ -63,7 +63,7 @@ fn a_partition_with_two_replicas_has_a_leader_while_one_is_refilled() {
 #[test]
 fn a_cancelled_move_first_repairs_the_only_replica_from_what_it_has_copied() {
     let _machine = lock::machine_shared();
-    for (offset, is_copied) in [(0, true), (3, false)] {
+    for (offset, is_copied, is_target_down) in [(0, true, false), (0, true, true), (3, false, false)] {
         let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "1000");
         let mut cluster =
             Cluster::start_with("cancelled-copy", options.kafka("log.scrub.bytes.per.second", "0"));
@@ -78,7 +78,16 @@ fn a_cancelled_move_first_repairs_the_only_replica_from_what_it_has_copied() {
         });
         let path = cluster.data_dir(1).join(format!("data/t-0/{offset:020}.log"));
         fs::File::options().write(true).open(&path).unwrap().write_all_at(b"y", 300_000).unwrap();
+        if is_target_down {
+            cluster.stop(2);
+        }
         cluster.reassign("t", &[1]);
+        if is_target_down {
+            wait_for_problem(&mut cluster, "cannot be repaired");
+            // The leader repeats its check every second.
+            std::thread::sleep(std::time::Duration::from_secs(4));
+            cluster.restart(2);
+        }
         cluster.wait("the move is cancelled", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [1]);
         assert_eq!(fs::read(&path).unwrap()[300_000] == b'x', is_copied);
     }

@@ -4,15 +4,15 @@
 //! Invariant: the check passes only after one replica has read every batch that was committed when the check began.
 //! A failed read starts a repair from the replicas that are about to leave, and is then repeated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_health::scrub::ScrubProgress;
 use chronik_core_metadata::command::Replica;
 use chronik_net_codec::peer_protocol::REPLICA_VERIFICATION_FROM;
-use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex};
 
 use super::wire::RepairMessage;
-use super::{CorruptSegment, RESPONSE_TIMEOUT_MS, SOURCE_READS_MAX, send_repair_message};
+use super::{RESPONSE_TIMEOUT_MS, SOURCE_READS_MAX, send_repair_message};
 use crate::context::ShardContext;
 use crate::storage::Storage;
 
@@ -30,8 +30,8 @@ struct RetainedReplicaCheck {
     end: KafkaOffset,
     is_in_flight: bool,
     retry_at_ms: u64,
-    /// Whether the check has reached a corrupt segment that no reachable replica can supply.
-    is_unrepairable: bool,
+    /// If the check has reached an entry that cannot be repaired: its index, and the nodes that have declined to supply it.
+    missing_entry: Option<(RaftIndex, BTreeSet<NodeId>)>,
 }
 
 /// The checks of the partitions that a shard leads.
@@ -42,13 +42,19 @@ impl RetainedReplicaChecks {
     pub(crate) fn forget(&mut self, group: RaftGroupId) {
         self.0.remove(&group);
     }
-
-    pub(crate) fn is_unrepairable(&self, group: RaftGroupId) -> bool {
-        self.0.get(&group).is_some_and(|check| check.is_unrepairable)
-    }
 }
 
 impl ShardContext {
+    /// Returns whether the check has reached a corrupt entry, and a learner is known to end before it.
+    pub(crate) fn ends_before_corrupt_entry(&self, group: RaftGroupId, learner: PeerId) -> bool {
+        let missing =
+            self.retained_replica_checks.0.get(&group).and_then(|check| check.missing_entry.as_ref());
+        missing.zip(self.reachable_node(group, learner)).is_some_and(|((index, declining), node)| {
+            declining.contains(&node)
+                && self.driver.progress(group).iter().any(|one| one.peer == learner && one.matched < *index)
+        })
+    }
+
     /// Returns whether one of the `retained_replicas` replicas has been verified. If not, starts or continues its check.
     pub(crate) fn verify_retained_replica(
         &mut self,
@@ -80,7 +86,7 @@ impl ShardContext {
                     end,
                     is_in_flight: false,
                     retry_at_ms: 0,
-                    is_unrepairable: false,
+                    missing_entry: None,
                 },
             );
         }
@@ -155,9 +161,10 @@ impl Storage {
         self.repairs.source_reads -= 1;
         let is_intact = progress.errors.is_empty() && !context.lost_files.contains_key(&group);
         if let Some(check) = context.retained_replica_checks.0.get_mut(&group) {
-            check.is_unrepairable = !is_intact
-                && self.repairs.has_corrupt_segment(group)
-                && self.repairs.segments_of(group).all(CorruptSegment::is_unrepairable);
+            let first =
+                self.repairs.segments_of(group).next().filter(|one| !is_intact && one.is_unrepairable());
+            check.missing_entry = first
+                .and_then(|one| Some((one.rebuild.as_ref()?.next_index()?, one.declining_sources.clone())));
         }
         let next = match context.partitions.get(&group).filter(|_| is_intact) {
             // The batches that are not in the files yet are in memory.

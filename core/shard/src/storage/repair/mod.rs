@@ -51,6 +51,8 @@ pub(crate) struct CorruptSegment {
     tried_sources: BTreeSet<NodeId>,
     /// The nodes that could not read a chunk either, and so would be no better as leaders.
     failed_sources: BTreeSet<NodeId>,
+    /// The nodes that have declined a request for the next chunk.
+    declining_sources: BTreeSet<NodeId>,
     /// Number of consecutive attempts without progress.
     failures: u32,
     retry_at_ms: u64,
@@ -175,7 +177,7 @@ impl Storage {
         self.repairs.segments.entry(key).or_insert_with(|| {
             context.metrics.corrupt_segments.add(1);
             tracing::error!(topic = &*partition.name.topic, partition = partition.name.index, %error, "reading a segment failed; it is repaired automatically if another replica has the records");
-            CorruptSegment { id: bounds.id, rebuild: None, tried_sources: BTreeSet::new(), failed_sources: BTreeSet::new(), failures: 0, retry_at_ms: 0, suspect_from: key.1 }
+            CorruptSegment { id: bounds.id, rebuild: None, tried_sources: BTreeSet::new(), failed_sources: BTreeSet::new(), declining_sources: BTreeSet::new(), failures: 0, retry_at_ms: 0, suspect_from: key.1 }
         });
         Some(partition.group)
     }
@@ -338,7 +340,12 @@ impl Storage {
             }
             Some(RepairMessage::Verify { from }) => self.verify_for_leader(context, node, group, from),
             Some(RepairMessage::Verified { from, next }) => context.on_part_verified(group, node, from, next),
-            Some(RepairMessage::Declined { id }) => _ = self.repairs.take_for_response(group, id, node),
+            Some(RepairMessage::Declined { id }) => {
+                let chunk = self.repairs.take_for_response(group, id, node);
+                if let Some(segment) = chunk.and_then(|chunk| self.repairs.segments.get_mut(&chunk.key)) {
+                    segment.declining_sources.insert(node);
+                }
+            }
             Some(RepairMessage::Response { id, batches }) => {
                 let Some(chunk) = self.repairs.take_for_response(group, id, node) else { return };
                 if let Some(rebuild) =
@@ -391,6 +398,7 @@ impl Storage {
                     segment.failed_sources.insert(source);
                 } else {
                     (segment.tried_sources, segment.failures) = (BTreeSet::new(), 0);
+                    segment.declining_sources.clear();
                 }
                 segment.rebuild = Some(rebuild);
                 return;
