@@ -58,8 +58,12 @@ pub struct PartitionRecovery {
     pub node: Option<i32>,
     /// The first offset that is kept.
     pub start_offset: i64,
-    /// The offset from which records may be lost.
+    /// The offset after the last record that is kept.
     pub end_offset: i64,
+    /// The offset from which records may be lost. The kept ones from there on are not known to have been committed, so
+    /// a lost leader may have acknowledged others in their place.
+    #[serde(default)]
+    pub committed_offset: i64,
     /// The nodes whose copies are given up.
     pub abandoned_nodes: Vec<i32>,
     /// The nodes that it is then copied to.
@@ -76,6 +80,9 @@ pub struct PartitionRecovery {
     /// Whether a replica that is given up has, or may have, records before the start offset.
     #[serde(default)]
     pub may_lack_oldest: bool,
+    /// Whether the copy is older than an earlier recovery, and so lacks the records since then, whatever their offsets.
+    #[serde(default)]
+    pub predates_recovery: bool,
     /// Why it is blocked, or what it waits for.
     pub reason: Option<String>,
 }

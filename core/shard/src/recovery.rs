@@ -126,6 +126,7 @@ impl ShardContext {
             last_entry: (driver.term(group, last_index).unwrap_or(state.hard.term), last_index),
             start_offset: partition.log_start,
             end_offset: driver.log_end_offset(group).unwrap_or_default(),
+            committed_offset: partition.high_watermark,
             awaited_nodes: self.nodes_with_older_records(group),
             has_earlier_files: false,
             is_unrepairable_choice: false,

@@ -237,6 +237,18 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
         ),
         _ => ("nothing".to_owned(), "ALL RECORDS".to_owned()),
     };
+    let lost = match result.committed_offset {
+        committed if result.action == RecoveryAction::KeepCopy && committed < end => {
+            format!(
+                "{lost}; also from offset {committed} on, where this copy's records may never have been acknowledged"
+            )
+        }
+        _ => lost,
+    };
+    let lost = match result.action == RecoveryAction::KeepCopy && result.predates_recovery {
+        true => format!("ALL RECORDS SINCE THE EARLIER RECOVERY, and {lost}"),
+        false => lost,
+    };
     vec![
         name(result),
         list(result.node.as_slice()),

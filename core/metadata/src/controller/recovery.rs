@@ -121,6 +121,8 @@ impl Controller {
                 continue;
             };
             result.may_have_objects = may_have_objects;
+            result.predates_recovery = (earlier.as_ref().zip(source))
+                .is_some_and(|(earlier, chosen)| chosen < earlier.peer && earlier.source != Some(chosen));
             match result.node.map(NodeId).filter(|_| request.accepts_loss) {
                 Some(_) if recovered_count == RECOVERIES_PER_REQUEST_MAX => {
                     result.action = RecoveryAction::Deferred
@@ -298,12 +300,14 @@ fn decide(
         node: None,
         start_offset: 0,
         end_offset: 0,
+        committed_offset: 0,
         abandoned_nodes: Vec::new(),
         replicas: Vec::new(),
         nodes_with_earlier_files: nodes.iter().filter(has_earlier_files).map(|node| node.0).collect(),
         nodes_with_corrupt_copies: nodes.iter().filter(is_corrupt).map(|node| node.0).collect(),
         may_have_objects: false,
         may_lack_oldest: false,
+        predates_recovery: false,
         reason: None,
     };
     let selection = match select(evidence) {
@@ -338,6 +342,7 @@ fn decide(
         }
         Selection::Copy(node, report) => {
             (result.start_offset, result.end_offset) = (report.start_offset.0, report.end_offset.0);
+            result.committed_offset = report.committed_offset.0;
             result.may_lack_oldest = !report.awaited_nodes.is_empty();
             (RecoveryAction::KeepCopy, Some((node, report.peer)))
         }

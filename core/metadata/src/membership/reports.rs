@@ -23,6 +23,9 @@ pub struct ReplicaReport {
     pub start_offset: KafkaOffset,
     /// Its log end offset.
     pub end_offset: KafkaOffset,
+    /// Its high watermark. Another leader may have acknowledged other records from there on.
+    #[serde(default)]
+    pub committed_offset: KafkaOffset,
     /// The voters of its applied configuration.
     pub voters: Vec<PeerId>,
     /// Whether it leads, and has a quorum and all records without the node that the request names.

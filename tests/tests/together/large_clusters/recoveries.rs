@@ -2,6 +2,8 @@
 
 use chronik_net::codec::ApiKey;
 use chronik_tests::process::eventually;
+use chronik_tests::records::batch;
+use chronik_tests::wire::produce_request;
 use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse};
 
 use super::*;
@@ -69,9 +71,35 @@ fn return_given_up_replicas(is_compacted: bool) {
     assert!(fs::read(oldest_segment(&cluster, 1)).unwrap() == corrupt);
     cluster.stop(1);
     cluster.wait("the partition continues on a returned replica", FORMATION_TIMEOUT, |cluster| {
-        cluster.try_command("cluster recover-partitions --topic t --accept-loss").1.contains("recovered 1")
+        let (_, output) = cluster.try_command("cluster recover-partitions --topic t --accept-loss");
+        output.contains("recovered 1") && output.contains("ALL RECORDS SINCE THE EARLIER RECOVERY")
     });
     assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn a_recovery_names_the_offset_from_which_a_former_leader_has_unacknowledged_records() {
+    let _machine = lock::machine_shared();
+    let mut options = Options::five_nodes();
+    // The leader must still lead when the record arrives.
+    options.settings.push("election_timeout_ms = 2000".to_owned());
+    let mut cluster = Cluster::start_with("former-leader", options);
+    cluster.create_on_nodes("t", &[&[1, 4, 5]], &[]);
+    cluster.run_command("cluster move-leader t 0 1");
+    cluster.fill("t", 0, 3, 10);
+    let mut connection = cluster.connect(1);
+    [4, 5].into_iter().for_each(|node| cluster.pause(node));
+    let mut request = produce_request("t", 0, batch(&["never acknowledged"]), -1);
+    request.timeout_ms = 200;
+    let header = connection.next_header(ApiKey::Produce, 9);
+    connection.send_raw(&request.encode(&header).unwrap().to_contiguous()).unwrap();
+    connection.receive().unwrap();
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("the plan names both offsets", FORMATION_TIMEOUT, |cluster| {
+        let (_, plan) =
+            cluster.try_command("cluster recover-partitions --dead-nodes 4,5 --topic t --dry-run");
+        plan.contains("offsets 0..4") && plan.contains("also from offset 3 on")
+    });
 }
 
 #[test]

@@ -127,6 +127,8 @@ fn an_unclean_election_reports_what_the_controller_has_decided() {
         nodes_with_corrupt_copies: Vec::new(),
         may_have_objects: false,
         may_lack_oldest: false,
+        committed_offset: 0,
+        predates_recovery: false,
         nodes_with_earlier_files: Vec::new(),
         reason: reason.map(str::to_owned),
     };
