@@ -1,7 +1,10 @@
 //! Advisory locks between test processes and threads. The locks ensure that only one test builds a toolchain,
-//! and that no other test runs during a performance measurement.
+//! and that no other test runs during a performance measurement. The time for which a test holds the machine's lock is its
+//! duration without the wait for other tests, and is appended to the file that `CHRONIK_TEST_TIMES` names.
 
 use std::fs::File;
+use std::io::Write;
+use std::time::Instant;
 
 use crate::{admission, paths};
 
@@ -11,6 +14,24 @@ pub struct Guard {
     // Closing the file releases the lock.
     _file: File,
     _permit: Option<admission::Permit>,
+    _timer: Option<TestTimer>,
+}
+
+#[derive(Debug)]
+struct TestTimer(Instant);
+
+impl Drop for TestTimer {
+    fn drop(&mut self) {
+        let Some(path) = std::env::var_os("CHRONIK_TEST_TIMES") else { return };
+        let line =
+            format!("{:5} s  {}\n", self.0.elapsed().as_secs(), std::thread::current().name().unwrap_or("?"));
+        // A missing line must not fail the test.
+        _ = File::options()
+            .create(true)
+            .append(true)
+            .open(path)
+            .and_then(|mut file| file.write_all(line.as_bytes()));
+    }
 }
 
 /// Waits for the lock `name`. Each call opens the file separately, so the lock excludes other threads as well
@@ -24,14 +45,16 @@ pub fn acquire(name: &str) -> Guard {
 /// responses within seconds. On two cores, two such tests running at once would make each other time out.
 #[must_use]
 pub fn machine_exclusive() -> Guard {
-    lock_file("machine", File::lock)
+    let guard = lock_file("machine", File::lock);
+    Guard { _timer: Some(TestTimer(Instant::now())), ..guard }
 }
 
 /// Takes the machine-wide lock in shared mode. Use it in a test whose programs are mostly idle. Such tests
 /// run concurrently as far as the CPU time allows, but not with a test that holds [`machine_exclusive`].
 #[must_use]
 pub fn machine_shared() -> Guard {
-    Guard { _permit: Some(admission::wait()), ..lock_file("machine", File::lock_shared) }
+    let (permit, guard) = (admission::wait(), lock_file("machine", File::lock_shared));
+    Guard { _permit: Some(permit), _timer: Some(TestTimer(Instant::now())), ..guard }
 }
 
 fn lock_file(name: &str, lock: impl FnOnce(&File) -> std::io::Result<()>) -> Guard {
@@ -39,5 +62,5 @@ fn lock_file(name: &str, lock: impl FnOnce(&File) -> std::io::Result<()>) -> Gua
     let file =
         File::create(&path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
     lock(&file).unwrap_or_else(|error| panic!("cannot lock {}: {error}", path.display()));
-    Guard { _file: file, _permit: None }
+    Guard { _file: file, _permit: None, _timer: None }
 }

@@ -45,6 +45,23 @@ fn every_build_has_one_set_of_features() {
     }
 }
 
+/// A profile inherits the overrides of its parent, so a forgotten one would ship unoptimised code.
+#[test]
+fn the_profile_of_the_packages_undoes_every_override_of_release() {
+    let manifest = std::fs::read_to_string(paths::repository().join("Cargo.toml")).unwrap();
+    let overrides = |profile: &str| {
+        let (_, table) = manifest.split_once(&format!("[profile.{profile}.package]\n")).unwrap();
+        let lines = table.lines().take_while(|line| !line.starts_with('['));
+        Vec::from_iter(lines.filter(|line| line.contains(" = {")))
+    };
+    let dist = overrides("dist");
+    for line in overrides("release").into_iter().filter(|line| !line.ends_with("{ opt-level = 3 }")) {
+        let (key, _) = line.rsplit_once(" = ").unwrap();
+        let undone = format!("{key} = {} }}", if key.ends_with("codegen-units") { 1 } else { 3 });
+        assert!(dist.contains(&undone.as_str()), "[profile.dist.package] lacks {undone}");
+    }
+}
+
 /// Creates a topic, and produces and consumes a thousand records. `client` returns a `chronik-server` command.
 fn round_trip(directory: &Path, client: impl Fn(&[&str]) -> Command) {
     run("topic create", &mut client(&["topic", "create", "numbers"]));

@@ -15,8 +15,10 @@ const BATCHES: i32 = 100;
 #[ignore = "slow: run tests/run-ignored"]
 fn a_replicated_batch_needs_no_message_between_shards() {
     let _machine = lock::machine_shared();
-    let mut cluster =
-        Cluster::start_with("peer-shards", Options::default().shards(&[8, 8, 8]).without_leader_rebalance());
+    let mut options = Options::default().shards(&[8, 8, 8]).without_leader_rebalance();
+    // The connections stay with the first leaders, and 24 shards on a busy machine can miss the default timeout.
+    options.settings.push("election_timeout_ms = 2000".to_owned());
+    let mut cluster = Cluster::start_with("peer-shards", options);
     create_replicated(&mut cluster.connect(1), "spread", PARTITIONS, &[]);
     cluster.wait_in_sync("spread", FORMATION_TIMEOUT);
     let leaders: Vec<i32> = (0..PARTITIONS).map(|partition| cluster.leader("spread", partition)).collect();
