@@ -43,7 +43,7 @@ const INTERNAL_TOPICS: [(&str, &str); 4] = [
 ///
 /// Each partition continues from its most complete surviving copy, and gets its other replicas back. Records that only
 /// the lost replicas had are lost. A partition that can elect a leader is changed only if it waits for older records
-/// from a node in --dead-nodes. Exit status: 0 if no selected
+/// from a node in --dead-nodes, or with --use-survivor. Exit status: 0 if no selected
 /// partition is left without a leader, or for a dry run; otherwise 1.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("selection").required(true).multiple(true))]
