@@ -197,11 +197,14 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
     };
     let mut cluster_admin = change::ClusterAdmin::new(client, args.timeout);
     match &args.command {
-        ClusterCommand::Status => Ok(balancer::with_summary(
-            status::status(&view, &ShardLayout::read(&view, &access)),
-            &view,
-            &access,
-        )),
+        ClusterCommand::Status => {
+            let view = status::without_silent_nodes(view, &access);
+            Ok(balancer::with_summary(
+                status::status(&view, &ShardLayout::read(&view, &access)),
+                &view,
+                &access,
+            ))
+        }
         ClusterCommand::Health => {
             let (view, responses) = status::query_until_converged(view, &access);
             let conditions = status::conditions::read(&view, &responses, &access);

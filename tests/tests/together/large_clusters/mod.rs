@@ -150,6 +150,17 @@ fn a_paused_leader_that_reaches_no_controller_transfers_its_leadership() {
 }
 
 #[test]
+fn partitions_count_as_offline_also_without_an_active_controller() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("status-without-controller");
+    cluster.create_on_nodes("t", &[&[3, 4, 5], &[1, 4, 5], &[1, 2, 3]], &[]);
+    [5, 4, 3].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("the status has the nodes that are down", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("nodes 5 (2 up)  partitions 3 (2 offline")
+    });
+}
+
+#[test]
 fn a_corrupt_replica_that_stays_is_repaired_although_a_move_was_running() {
     let _machine = lock::machine_shared();
     let mut cluster = start("shrink-during-move");

@@ -151,6 +151,28 @@ fn query_each_node(view: &View, access: &ConnectionSettings) -> Responses {
     view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, query(node))).collect()
 }
 
+/// Corrects the view of a node that reaches no active controller, and therefore lists every node as up. Those that do not
+/// respond count as down, and their partitions as offline if the leader or the majority is among them.
+pub(super) fn without_silent_nodes(mut view: View, access: &ConnectionSettings) -> View {
+    if view.quorum_error.is_none() || view.is_denied {
+        return view;
+    }
+    let responses = query_each_node(&view, access);
+    // The advertised addresses may be meant for another network.
+    if responses.values().all(Result::is_err) {
+        return view;
+    }
+    let is_up = |node: &i32| responses.get(node).is_some_and(Result::is_ok);
+    view.nodes.iter_mut().for_each(|(id, node)| node.is_up = is_up(id));
+    for partition in &mut view.partitions {
+        let voters = || partition.replicas.iter().filter(|node| !partition.adding.contains(node));
+        let has_majority = 2 * voters().filter(|node| is_up(node)).count() > voters().count();
+        partition.leader = partition.leader.filter(|leader| has_majority && is_up(leader));
+        partition.in_sync.retain(is_up);
+    }
+    view
+}
+
 /// Queries each node. While leaders are unknown or differ, looks again for a moment, because that is normal just
 /// after an election or the creation of a topic. Partitions that appear meanwhile are ignored.
 pub(super) fn query_until_converged(mut view: View, access: &ConnectionSettings) -> (View, Responses) {
