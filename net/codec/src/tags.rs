@@ -56,6 +56,12 @@ pub const BALANCER_PLAN: i32 = DRAINING + 10;
 #[doc(hidden)]
 pub const RECOVERY: i32 = DRAINING + 11;
 
+/// The tag of the replication factor on which a move was planned (`u16`), in a partition of an AlterPartitionReassignments
+/// request. If the partition has another one, or will have once it is recovered, the result is REASSIGNMENT_IN_PROGRESS.
+/// Internal.
+#[doc(hidden)]
+pub const PLANNED_FACTOR: i32 = DRAINING + 12;
+
 /// Encodes the value of the [`DRAINING`] or [`REGISTRY`] field in a request.
 pub fn encode_draining_flag(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()

@@ -158,8 +158,9 @@ impl Model {
             let is_kept = |peer| {
                 let replica = Replica { node: *node, peer };
                 let is_survivor = snapshot.recovery(KEY).is_some_and(|one| {
-                    one.survivors.contains(&replica)
-                        && !(one.is_refilling && is_replaced(replica, &view.replicas))
+                    let is_replaced = is_replaced(replica, &view.replicas);
+                    one.survivors.contains(&replica) && !(one.is_refilling && is_replaced)
+                        || one.given_up.contains(&replica) && !is_replaced
                 });
                 Some(peer) == assigned
                     || is_survivor

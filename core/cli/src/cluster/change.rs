@@ -63,7 +63,7 @@ impl ClusterAdmin {
             )));
         }
         let moves = plan::set_replication_factor(&view, topic, replicas);
-        self.reassign_in_batches(&moves)?;
+        self.reassign_in_batches(&moves, None)?;
         self.wait_for_reassignments(|partition| partition.topic == topic && partition.is_reassigning())?;
         Ok(moves.len())
     }
@@ -74,7 +74,8 @@ impl ClusterAdmin {
         // Repeat until the plan is empty, because topics that are created during the drain may still get
         // replicas on the node.
         loop {
-            let moves = self.drain_plan(node, shrink)?;
+            let view = self.read_view()?;
+            let moves = drain_plan(&view, node, shrink)?;
             self.mark_draining(node, true)?;
             // A reassignment that was already running may be cancelled, which leaves its replica on the node.
             let is_leaving = |partition: &Partition| {
@@ -83,8 +84,15 @@ impl ClusterAdmin {
             if moves.is_empty() && !self.wait_for_reassignments(is_leaving)?.is_target(node) {
                 break;
             }
-            count += moves.len();
-            self.reassign_in_batches(&moves)?;
+            let moved = self.reassign_in_batches(&moves, Some(&view))?;
+            count += moved;
+            if moved < moves.len() && !self.deadline.wait_for_next_poll() {
+                return Err(Failure::NotInTime(format!(
+                    "{} partition(s) are being recovered, and cannot be moved yet; timed out (--timeout), run the command \
+                     again to continue",
+                    moves.len() - moved
+                )));
+            }
         }
         let text = format!(
             "node {node} is drained ({count} replicas moved); remove it with: cluster remove {node}\n"
@@ -92,27 +100,12 @@ impl ClusterAdmin {
         Ok(Outcome::success(text, json!({ "node": node, "moved": count })))
     }
 
-    fn drain_plan(&mut self, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
-        let view = self.read_view()?;
-        check_node_exists(&view, node)?;
-        let drain = plan::drain(&view, node, shrink);
-        if !drain.stuck.is_empty() {
-            let (count, examples) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
-            return Err(Failure::Refused(format!(
-                "no other node can take this node's replicas of {count} partition(s) ({examples}): add a node \
-                 first (cluster add), or lower their replication factor (--shrink; not possible for a \
-                 partition with a single replica)"
-            )));
-        }
-        Ok(drain.moves)
-    }
-
     /// Marks a node as draining, or clears the mark. Once a marked node has no replicas left, no new
     /// partitions are assigned to it.
     fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
         let mark = tags::encode_draining_flag(node, draining);
         let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(REQUEST_TIMEOUT_MS);
-        self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark))
+        self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark)).map(drop)
     }
 
     fn rebalance_plan(&self, view: &View) -> Vec<Move> {
@@ -126,7 +119,7 @@ impl ClusterAdmin {
         if dry_run {
             return Ok(plan_outcome(&view, &moves));
         }
-        let elected_count = self.reassign_and_elect(&moves)?;
+        let elected_count = self.reassign_and_elect(&moves, &view)?;
         let text =
             format!("balanced: {} partition(s) moved, {elected_count} leader(s) changed\n", moves.len());
         Ok(Outcome::success(text, json!({ "moved": moves.len(), "leaders_changed": elected_count })))
@@ -154,7 +147,7 @@ impl ClusterAdmin {
                 })?;
                 return self.move_leader(topic, index, node);
             }
-            self.reassign_in_batches(std::slice::from_ref(&preferred))?;
+            self.reassign_in_batches(std::slice::from_ref(&preferred), Some(&view))?;
         }
         self.elect(std::slice::from_ref(&preferred))?;
         let text = format!("{topic}-{index} is led by node {node}\n");
@@ -185,12 +178,12 @@ impl ClusterAdmin {
         }
         let view = self.read_view()?;
         let internal_moves = plan::raise_internal_replication_factor(&view, INTERNAL_REPLICATION_FACTOR);
-        self.reassign_in_batches(&internal_moves)?;
+        self.reassign_in_batches(&internal_moves, None)?;
         let mut moved = internal_moves.len();
         if rebalance {
             let view = self.read_view()?;
             let moves = self.rebalance_plan(&view);
-            self.reassign_and_elect(&moves)?;
+            self.reassign_and_elect(&moves, &view)?;
             moved += moves.len();
         }
         let hint = if rebalance { "" } else { "; move partitions to it with: cluster rebalance" };
@@ -286,8 +279,14 @@ impl ClusterAdmin {
     }
 
     /// Moves replicas, then elects the preferred leaders. Returns the number of leaders changed.
-    fn reassign_and_elect(&mut self, moves: &[Move]) -> Result<usize, Failure> {
-        self.reassign_in_batches(moves)?;
+    fn reassign_and_elect(&mut self, moves: &[Move], planned_on: &View) -> Result<usize, Failure> {
+        let skipped = moves.len() - self.reassign_in_batches(moves, Some(planned_on))?;
+        if skipped > 0 {
+            return Err(Failure::Refused(format!(
+                "{skipped} partition(s) were not moved, because they are being recovered or their replication factor has \
+                 changed: run the command again later"
+            )));
+        }
         let view = self.read_view()?;
         let has_non_preferred_leader = |partition: &&Partition| {
             let first = partition.replicas.first().copied();
@@ -307,13 +306,16 @@ impl ClusterAdmin {
         Ok(elections.len())
     }
 
-    /// Moves replicas in batches, and waits for each batch to complete.
-    fn reassign_in_batches(&mut self, moves: &[Move]) -> Result<(), Failure> {
+    /// Moves replicas in batches, and waits for each batch to complete. Returns the number of partitions moved.
+    ///
+    /// A plan that takes its replication factors from the view `planned_on` skips the partitions for which they are wrong.
+    /// During a recovery, a view has only some of a partition's replicas.
+    fn reassign_in_batches(&mut self, moves: &[Move], planned_on: Option<&View>) -> Result<usize, Failure> {
         let mut done = 0;
         for batch in moves.chunks(REASSIGNMENT_BATCH_SIZE) {
-            self.start_reassignments(batch)?;
-            let (mut printed_count, mut pending) = (usize::MAX, Vec::from_iter(batch));
-            loop {
+            let batch = self.start_reassignments(batch, planned_on)?;
+            let (mut printed_count, mut pending) = (usize::MAX, batch.clone());
+            while !batch.is_empty() {
                 let view = self.read_view()?;
                 // A completed move stays completed, even if the balancer moves the partition again.
                 pending.retain(|reassignment| !is_reassignment_complete(&view, reassignment));
@@ -341,16 +343,26 @@ impl ClusterAdmin {
             }
             done += batch.len();
         }
-        Ok(())
+        Ok(done)
     }
 
-    fn start_reassignments(&mut self, moves: &[Move]) -> Result<(), Failure> {
+    /// Returns the moves that were started.
+    fn start_reassignments<'a>(
+        &mut self,
+        moves: &'a [Move],
+        planned_on: Option<&View>,
+    ) -> Result<Vec<&'a Move>, Failure> {
         let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
         for reassignment in moves {
             let replicas = reassignment.replicas.iter().copied().map(BrokerId).collect();
-            let row = ReassignablePartition::default()
+            let mut row = ReassignablePartition::default()
                 .with_partition_index(reassignment.index)
                 .with_replicas(Some(replicas));
+            let planned = planned_on.and_then(|view| view.partition(&reassignment.topic, reassignment.index));
+            if let Some(factor) = planned.and_then(|partition| u16::try_from(partition.target().len()).ok()) {
+                row =
+                    row.with_unknown_tagged_field(tags::PLANNED_FACTOR, factor.to_be_bytes().to_vec().into());
+            }
             topics.entry(&reassignment.topic).or_default().push(row);
         }
         let topics = topics.into_iter().map(|(topic, partitions)| {
@@ -359,10 +371,29 @@ impl ClusterAdmin {
         let request = AlterPartitionReassignmentsRequest::default()
             .with_timeout_ms(REQUEST_TIMEOUT_MS)
             .with_topics(topics.collect());
-        self.send_reassignment(&request)
+        loop {
+            let postponed = self.send_reassignment(&request)?;
+            match postponed.first() {
+                // A recovered partition can be moved once its copy has been verified.
+                Some(_) if planned_on.is_none() && self.deadline.wait_for_next_poll() => {}
+                Some((topic, index)) if planned_on.is_none() => {
+                    return Err(Failure::NotInTime(format!(
+                        "{topic}-{index} is being recovered; timed out (--timeout), run the command again to continue"
+                    )));
+                }
+                _ => {
+                    let is_started = |one: &&Move| !postponed.contains(&(one.topic.clone(), one.index));
+                    return Ok(moves.iter().filter(is_started).collect());
+                }
+            }
+        }
     }
 
-    fn send_reassignment(&mut self, request: &AlterPartitionReassignmentsRequest) -> Result<(), Failure> {
+    /// Returns the partitions whose result is REASSIGNMENT_IN_PROGRESS.
+    fn send_reassignment(
+        &mut self,
+        request: &AlterPartitionReassignmentsRequest,
+    ) -> Result<Vec<(String, i32)>, Failure> {
         loop {
             let response: AlterPartitionReassignmentsResponse =
                 self.client.send(ApiKey::AlterPartitionReassignments, request)?;
@@ -373,15 +404,13 @@ impl ClusterAdmin {
             let rows = response.responses.iter().flat_map(|topic| {
                 topic.partitions.iter().map(move |partition| (topic.name.to_string(), partition))
             });
-            // A recovered partition can be moved once its copy has been verified.
-            let is_recovering =
-                rows.clone().any(|(_, row)| row.error_code == ResponseError::ReassignmentInProgress.code());
-            if is_recovering && self.deadline.wait_for_next_poll() {
-                continue;
-            }
+            let (postponed, rows): (Vec<_>, Vec<_>) =
+                rows.partition(|(_, row)| row.error_code == ResponseError::ReassignmentInProgress.code());
             // A topic that has been deleted meanwhile has nothing left to move.
             let unknown_topic_code = ResponseError::UnknownTopicOrPartition.code();
-            let failed = rows.filter(|(_, row)| row.error_code != 0 && row.error_code != unknown_topic_code);
+            let failed = rows
+                .into_iter()
+                .filter(|(_, row)| row.error_code != 0 && row.error_code != unknown_topic_code);
             let failed: Vec<String> = failed
                 .map(|(topic, row)| {
                     let reason = error_text(row.error_code, row.error_message.as_ref());
@@ -389,7 +418,7 @@ impl ClusterAdmin {
                 })
                 .collect();
             return match failed.first() {
-                None => Ok(()),
+                None => Ok(postponed.into_iter().map(|(topic, row)| (topic, row.partition_index)).collect()),
                 Some(first) => Err(Failure::Refused(format!(
                     "reassignment of {} partition(s) was rejected: {first}",
                     failed.len()
@@ -467,6 +496,20 @@ fn check_node_exists(view: &View, node: i32) -> Result<(), Failure> {
             view.nodes.keys().collect::<Vec<_>>()
         ))),
     }
+}
+
+fn drain_plan(view: &View, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
+    check_node_exists(view, node)?;
+    let drain = plan::drain(view, node, shrink);
+    if !drain.stuck.is_empty() {
+        let (count, examples) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
+        return Err(Failure::Refused(format!(
+            "no other node can take this node's replicas of {count} partition(s) ({examples}): add a node \
+             first (cluster add), or lower their replication factor (--shrink; not possible for a \
+             partition with a single replica)"
+        )));
+    }
+    Ok(drain.moves)
 }
 
 fn is_reassignment_complete(view: &View, reassignment: &Move) -> bool {

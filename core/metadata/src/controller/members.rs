@@ -108,7 +108,10 @@ impl Controller {
                 let missing_replicas = replication_factor
                     .min(rack_interleaved_brokers.len())
                     .saturating_sub(partition.replicas.len());
-                if missing_replicas == 0 || commands.len() >= REPLICATION_INCREASES_MAX {
+                // A recovery adds the replicas itself, and none can be created before it does.
+                let is_recovering =
+                    self.speculative.recovery(PartitionKey(topic.id, partition_index)).is_some();
+                if missing_replicas == 0 || is_recovering || commands.len() >= REPLICATION_INCREASES_MAX {
                     continue;
                 }
                 let mut replicas = partition.replicas.to_vec();

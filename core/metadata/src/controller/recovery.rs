@@ -6,7 +6,8 @@
 //!         ─▶ it reports the reassignment as complete ─▶ replicas are added on nodes without a survivor ─▶ one is in sync
 //!         ─▶ the survivors are replaced too ─▶ the mark is cleared
 //! ```
-//! Invariant: until the new replica has been copied, the other survivors stay, so that one of them can be chosen.
+//! Invariant: until the new replica has been copied, the other survivors stay, so that one of them can be chosen. So does a
+//! replica that was given up and has returned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,7 +73,7 @@ impl Controller {
         }
         let mut replicas = Vec::new();
         for one in selected(state, &request) {
-            let holders = holders(state, &copies(state, &one));
+            let holders = holders(state, &copies(state, &one, live_nodes));
             replicas.extend(holders.intersection(live_nodes).map(|node| (one.partition.group, *node)));
         }
         Ok((request, replicas))
@@ -98,7 +99,7 @@ impl Controller {
         let mut reuses_offsets = false;
         let reports = &without_unrepairable_copies(reports, request);
         for one in selected(&before, request) {
-            let (earlier, copies) = (before.recovery(one.key), copies(&before, &one));
+            let (earlier, copies) = (before.recovery(one.key), copies(&before, &one, live_nodes));
             let evidence = Evidence {
                 partition: one.partition,
                 holders: holders(&before, &copies),
@@ -147,7 +148,10 @@ impl Controller {
                     let nodes = result.replicas.iter().copied().map(NodeId).collect();
                     let term = recovery_term(&one, &evidence, snapshot);
                     let survivors = source.map_or(Vec::new(), |chosen| survivors(&evidence, chosen));
-                    let mut begin = state.begin_recovery(one.key, (node, source), term, nodes, survivors);
+                    let mut given_up = given_up(&before, &one, live_nodes);
+                    given_up.retain(|replica| !survivors.contains(replica));
+                    let kept = (survivors, given_up);
+                    let mut begin = state.begin_recovery(one.key, (node, source), term, nodes, kept);
                     reuses_offsets = true;
                     begin.extend(state.announce_loss(&one.topic.name, one.key.1));
                     assert!(
@@ -194,8 +198,8 @@ impl Controller {
         let (mut state, mut commands) = (self.speculative.clone(), Vec::new());
         for (key, recovery) in self.speculative.recoveries() {
             let steps = match may_replace_survivors(&state, snapshot, key, &recovery) {
-                true => refill(&state, key, Recovery { survivors: Vec::new(), ..recovery }),
-                false => next_steps(&state, key, recovery),
+                true => refill(&state, key, Recovery { survivors: Vec::new(), ..recovery }, Some(snapshot)),
+                false => next_steps(&state, key, recovery, Some(snapshot)),
             };
             state.apply_batch(&steps);
             commands.extend(steps);
@@ -207,7 +211,7 @@ impl Controller {
     pub(super) fn recovery_steps_after(&self, key: PartitionKey, completion: &Command) -> Vec<Command> {
         let Some(recovery) = self.speculative.recovery(key) else { return Vec::new() };
         let mut state = self.speculative.clone();
-        state.apply(completion).map_or(Vec::new(), |_| next_steps(&state, key, recovery))
+        state.apply(completion).map_or(Vec::new(), |_| next_steps(&state, key, recovery, None))
     }
 
     /// Returns the partitions of which a node's registered directory may have a copy, each with its Raft group.
@@ -215,7 +219,8 @@ impl Controller {
     pub fn partitions_of_directory(&self, node: NodeId) -> Vec<(PartitionKey, RaftGroupId)> {
         let (state, all) = (&self.speculative, RecoveryRequest::default());
         let is_held = |one: &Selected<'_>| {
-            copies(state, one).into_iter().any(|replica| replica.node == node && !state.is_lost(replica))
+            let copies = copies(state, one, &BTreeSet::new());
+            copies.into_iter().any(|replica| replica.node == node && !state.is_lost(replica))
         };
         selected(state, &all).into_iter().filter(is_held).map(|one| (one.key, one.partition.group)).collect()
     }
@@ -264,11 +269,34 @@ fn without_unrepairable_copies(reports: &ReplicaReports, request: &RecoveryReque
     reports
 }
 
-/// Returns the replicas of a partition, and the survivors that a recovery keeps beside them.
-fn copies(state: &MetadataState, one: &Selected<'_>) -> Vec<Replica> {
+/// Returns the replicas of a partition, the survivors that a recovery keeps beside them, and the replicas on `live_nodes` that
+/// it has given up.
+fn copies(state: &MetadataState, one: &Selected<'_>, live_nodes: &BTreeSet<NodeId>) -> Vec<Replica> {
     let (assigned, recovery) = (&one.partition.replicas, state.recovery(one.key));
-    let survivors = recovery.iter().flat_map(|recovery| recovery.kept_survivors(assigned));
-    assigned.iter().copied().chain(survivors.filter(|survivor| !assigned.contains(survivor))).collect()
+    let kept = recovery.iter().flat_map(|recovery| {
+        let returned = recovery.kept_given_up(assigned).filter(|replica| live_nodes.contains(&replica.node));
+        recovery.kept_survivors(assigned).chain(returned)
+    });
+    assigned.iter().copied().chain(kept.filter(|replica| !assigned.contains(replica))).collect()
+}
+
+/// Returns the copies on nodes that are down, and those that an unfinished recovery has given up.
+fn given_up(state: &MetadataState, one: &Selected<'_>, live_nodes: &BTreeSet<NodeId>) -> Vec<Replica> {
+    let all = copies(state, one, &state.brokers().keys().copied().collect());
+    let earlier = state.recovery(one.key).map(|recovery| recovery.given_up).unwrap_or_default();
+    let is_given_up = |replica: &Replica| !live_nodes.contains(&replica.node) || earlier.contains(replica);
+    let exists = |replica: &Replica| !state.is_lost(*replica) && !is_replaced(*replica, &all);
+    all.iter().copied().filter(is_given_up).filter(exists).collect()
+}
+
+/// Returns the number of partitions of which a node has a survivor that is not assigned.
+pub(super) fn survivor_count(state: &MetadataState, node: NodeId) -> usize {
+    let has_survivor = |(key, recovery): &(PartitionKey, Recovery)| {
+        state.partition(&key.0, key.1).is_some_and(|partition| {
+            recovery.kept_survivors(&partition.replicas).any(|one| one.node == node && !state.is_lost(one))
+        })
+    };
+    state.recoveries().filter(has_survivor).count()
 }
 
 /// Returns the nodes whose registered directories may have one of these copies.
@@ -412,7 +440,12 @@ fn recovery_term(one: &Selected<'_>, evidence: &Evidence<'_>, snapshot: &Snapsho
     Term(known.filter(|term| *term > 0).map_or(BLIND_TERM_INCREASE, |term| term + TERM_INCREASE))
 }
 
-fn next_steps(state: &MetadataState, key: PartitionKey, recovery: Recovery) -> Vec<Command> {
+fn next_steps(
+    state: &MetadataState,
+    key: PartitionKey,
+    recovery: Recovery,
+    snapshot: Option<&Snapshot>,
+) -> Vec<Command> {
     let Some(partition) = state.partition(&key.0, key.1) else { return vec![recovery.command(key, false)] };
     if partition.is_reassigning() {
         return Vec::new();
@@ -422,21 +455,44 @@ fn next_steps(state: &MetadataState, key: PartitionKey, recovery: Recovery) -> V
     }
     let mut survivors = recovery.survivors.clone();
     survivors.retain(|survivor| !is_replaced(*survivor, &partition.replicas));
-    let is_copy_target = |node: &NodeId| {
-        state.brokers().contains_key(node)
-            && !survivors.iter().chain(&*partition.replicas).any(|one| one.node == *node)
-    };
+    let Some(nodes) = nodes_to_refill(state, partition, &recovery, snapshot) else { return Vec::new() };
+    let is_copy_target =
+        |node: &NodeId| !survivors.iter().chain(&*partition.replicas).any(|one| one.node == *node);
     if recovery.is_refilling
-        || !recovery.nodes.iter().any(is_copy_target)
+        || !nodes.iter().any(is_copy_target)
         || InternalBug::SurvivorsReplacedAtOnce.is_planted()
     {
         survivors.clear();
     }
-    refill(state, key, Recovery { survivors, ..recovery })
+    refill(state, key, Recovery { survivors, ..recovery }, snapshot)
+}
+
+/// Returns a recovery's nodes, with substitutes for those that have been drained or removed since it began. Choosing one needs
+/// a snapshot, which has the nodes that are down.
+fn nodes_to_refill(
+    state: &MetadataState,
+    partition: &Partition,
+    recovery: &Recovery,
+    snapshot: Option<&Snapshot>,
+) -> Option<Vec<NodeId>> {
+    let (brokers, target) = (state.brokers(), partition.target());
+    let stays = |node: &NodeId| {
+        brokers.contains_key(node)
+            && (!state.draining().contains(node) || target.iter().any(|replica| replica.node == *node))
+    };
+    if recovery.nodes.iter().all(stays) {
+        return Some(recovery.nodes.clone());
+    }
+    let fenced = &snapshot?.fenced;
+    let usable = brokers
+        .keys()
+        .filter(|node| stays(node) && (!fenced.contains(node) || recovery.nodes.contains(node)));
+    let usable = usable.copied().collect();
+    Some(Substitutes::new(state, &usable, &BTreeSet::new()).replace_missing(&recovery.nodes, None))
 }
 
 /// Returns whether an operator has assigned a partition to other nodes than its recovery would.
-fn is_overruled(partition: &Partition, recovery: &Recovery) -> bool {
+pub(super) fn is_overruled(partition: &Partition, recovery: &Recovery) -> bool {
     partition
         .target()
         .iter()
@@ -464,16 +520,20 @@ fn may_replace_survivors(
 }
 
 /// Returns the commands that add replicas on those of a recovery's nodes that have no survivor.
-fn refill(state: &MetadataState, key: PartitionKey, recovery: Recovery) -> Vec<Command> {
+fn refill(
+    state: &MetadataState,
+    key: PartitionKey,
+    recovery: Recovery,
+    snapshot: Option<&Snapshot>,
+) -> Vec<Command> {
     let mut commands = Vec::from_iter(state.end_recovery(key));
     let Some(partition) = state.partition(&key.0, key.1) else { return commands };
-    let mut nodes = recovery.nodes.clone();
-    nodes.retain(|node| {
-        state.brokers().contains_key(node) && recovery.survivors.iter().all(|one| one.node != *node)
-    });
-    let replicas = with_peer_ids(&nodes, partition, state);
+    let Some(nodes) = nodes_to_refill(state, partition, &recovery, snapshot) else { return Vec::new() };
+    let has_no_survivor = |node: &NodeId| recovery.survivors.iter().all(|one| one.node != *node);
+    let replicas =
+        with_peer_ids(&Vec::from_iter(nodes.iter().copied().filter(has_no_survivor)), partition, state);
     if !replicas.is_empty() && replicas != partition.target() {
-        commands.push(Recovery { is_refilling: true, ..recovery }.command(key, true));
+        commands.push(Recovery { nodes, is_refilling: true, ..recovery }.command(key, true));
         commands.push(Command::PlaceReplicas { id: key.0, partition: key.1, replicas });
     }
     commands

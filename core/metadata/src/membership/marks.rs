@@ -4,11 +4,11 @@
 //!
 //! ```text
 //! directory.NODE.DIRECTORY_ID.FIRST_PEER                            level 1
-//! recovery.TOPIC_ID.PARTITION.SOURCE.PEER.TERM.NODE,…[.NODE:PEER]…  level 1, then 2 while refilling
+//! recovery.TOPIC_ID.PARTITION.SOURCE.PEER.TERM.NODE,…[.REPLICA]…    level 1, then 2 while refilling
 //! recovery.share_group_state                                        level 1, once that topic has had a recovery
 //! recovery.transaction_state.PARTITION.PRODUCER_ID                  level 1, the next id at that partition's last recovery
 //! ```
-//! SOURCE is 0 for none, and each NODE:PEER is a survivor.
+//! SOURCE is 0 for none. A REPLICA is NODE:PEER for a survivor, and NODE-PEER for one that was given up.
 //!
 //! Invariant: a node has at most one mark, and so has a partition.
 
@@ -56,6 +56,8 @@ pub struct Recovery {
     /// The intact earlier members, including the source. They stay on their nodes, assigned or not, until the partition
     /// has a second copy elsewhere, because a new replica on such a node starts empty.
     pub survivors: Vec<Replica>,
+    /// The earlier members whose nodes were down. Nothing waits for them, but one that returns stays until the recovery ends.
+    pub given_up: Vec<Replica>,
     /// Whether it leads, and those replicas are being added.
     pub is_refilling: bool,
 }
@@ -82,15 +84,23 @@ impl Recovery {
         self.survivors.iter().copied().filter(|one| !self.is_refilling || !is_replaced(*one, assigned))
     }
 
+    /// Returns the replicas that were given up, and whose nodes have not been assigned a new one.
+    pub(crate) fn kept_given_up<'a>(&'a self, assigned: &'a [Replica]) -> impl Iterator<Item = Replica> + 'a {
+        self.given_up.iter().copied().filter(|one| !is_replaced(*one, assigned))
+    }
+
     /// Returns the command that sets or clears the mark.
     pub(crate) fn command(&self, PartitionKey(topic, partition): PartitionKey, is_set: bool) -> Command {
-        let Self { source, peer, term, nodes, survivors, is_refilling } = self;
-        let survivors = String::from_iter(survivors.iter().map(|one| format!(".{}:{}", one.node, one.peer)));
+        let Self { source, peer, term, nodes, survivors, given_up, is_refilling } = self;
+        let survivors = survivors.iter().map(|one| format!(".{}:{}", one.node, one.peer));
+        let replicas = String::from_iter(
+            survivors.chain(given_up.iter().map(|one| format!(".{}-{}", one.node, one.peer))),
+        );
         let (source, nodes) =
             (source.unwrap_or_default(), Vec::from_iter(nodes.iter().map(NodeId::to_string)));
         Command::SetFeature {
             name: format!(
-                "{RECOVERY}{topic}.{partition}.{source}.{peer}.{term}.{}{survivors}",
+                "{RECOVERY}{topic}.{partition}.{source}.{peer}.{term}.{}{replicas}",
                 nodes.join(",")
             ),
             level: if is_set { 1 + i16::from(*is_refilling) } else { 0 },
@@ -147,12 +157,13 @@ fn parse_recovery(feature: &str, level: i16) -> Option<(PartitionKey, Recovery)>
     let (source, peer, term) = (PeerId(number()?), PeerId(number()?), Term(number()?));
     let nodes = parts.next()?.split(',').map(|node| node.parse().ok().map(NodeId)).collect::<Option<_>>()?;
     let source = Some(source).filter(|source| source.0 > 0);
-    let survivor = |part: &str| {
-        let (node, peer) = part.split_once(':')?;
-        Some(Replica { node: NodeId(node.parse().ok()?), peer: PeerId(peer.parse().ok()?) })
-    };
-    let survivors = parts.map(survivor).collect::<Option<_>>()?;
-    Some((key, Recovery { source, peer, term, nodes, survivors, is_refilling: level > 1 }))
+    let (mut survivors, mut given_up) = (Vec::new(), Vec::new());
+    for part in parts {
+        let (node, peer) = part.split_once([':', '-'])?;
+        let replica = Replica { node: NodeId(node.parse().ok()?), peer: PeerId(peer.parse().ok()?) };
+        if part.contains(':') { &mut survivors } else { &mut given_up }.push(replica);
+    }
+    Some((key, Recovery { source, peer, term, nodes, survivors, given_up, is_refilling: level > 1 }))
 }
 
 /// A mark counts only for its own directory, because an older controller may have registered another one since.
@@ -249,17 +260,39 @@ impl MetadataState {
         (node, source): (NodeId, Option<PeerId>),
         term: Term,
         nodes: Vec<NodeId>,
-        survivors: Vec<Replica>,
+        (survivors, given_up): (Vec<Replica>, Vec<Replica>),
     ) -> Vec<Command> {
         let (PartitionKey(id, partition), (_, peer)) = (key, self.next_ids());
         let recorded = self.partition(&id, partition).and_then(|partition| partition.leader);
         let term = recorded.map_or(term, |(recorded, _)| term.max(Term(recorded.0 + 1)));
         let commands = [
-            Recovery { source, peer, term, nodes, survivors, is_refilling: false }.command(key, true),
+            Recovery { source, peer, term, nodes, survivors, given_up, is_refilling: false }
+                .command(key, true),
             Command::PlaceReplicas { id, partition, replicas: vec![Replica { node, peer }] },
             // This makes every node ignore the earlier leaders, and stores the term for a later recovery.
             Command::RecordLeader { id, partition, term, leader: node, in_sync: Vec::new() },
         ];
         self.end_recovery(key).into_iter().chain(commands).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A mark is cleared by its name, so the name must also be written back unchanged.
+    #[test]
+    fn stored_recovery_marks_are_read_and_written_back() {
+        let replica = |node, peer| Replica { node: NodeId(node), peer: PeerId(peer) };
+        for (replicas, survivors, given_up) in [
+            ("", vec![], vec![]),
+            (".1:7.2:8", vec![replica(1, 7), replica(2, 8)], vec![]),
+            (".1:7.4-9", vec![replica(1, 7)], vec![replica(4, 9)]),
+        ] {
+            let name = format!("recovery.00000000-0000-0000-0000-000000000001.0.7.12.1003.1,2,3{replicas}");
+            let (key, recovery) = parse_recovery(&name, 2).unwrap();
+            assert_eq!((&recovery.survivors, &recovery.given_up), (&survivors, &given_up));
+            assert_eq!(recovery.command(key, true), Command::SetFeature { name, level: 2 });
+        }
     }
 }

@@ -132,8 +132,9 @@ impl Snapshot {
     /// Returns the earlier member of a partition that this node keeps for a recovery.
     #[must_use]
     pub fn surviving_peer(&self, key: PartitionKey) -> Option<PeerId> {
-        let mut survivors = self.recovery(key)?.kept_survivors(&self.partition(&key.0, key.1)?.replicas);
-        survivors.find(|one| one.node == self.node && !self.is_lost(*one)).map(|one| one.peer)
+        let (recovery, assigned) = (self.recovery(key)?, &self.partition(&key.0, key.1)?.replicas);
+        let mut kept = recovery.kept_survivors(assigned).chain(recovery.kept_given_up(assigned));
+        kept.find(|one| one.node == self.node && !self.is_lost(*one)).map(|one| one.peer)
     }
 
     /// Returns the lowest peer id whose messages can still matter to a partition. After a recovery, that shuts out every

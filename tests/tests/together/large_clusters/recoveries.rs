@@ -3,8 +3,15 @@
 use chronik_net::codec::ApiKey;
 use chronik_tests::process::eventually;
 use chronik_tests::records::batch;
+use chronik_tests::topics::str_bytes;
 use chronik_tests::wire::produce_request;
-use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse};
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use kafka_protocol::messages::{
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ElectLeadersRequest,
+    ElectLeadersResponse,
+};
 
 use super::*;
 
@@ -397,6 +404,73 @@ fn a_second_recovery_continues_from_the_copy_that_the_first_has_not_chosen() {
         cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
             && cluster.replicas("t", 0) == [2, 3, 6, 7]
     });
+}
+
+/// Starts seven nodes, and recovers `t` without nodes 4 and 5. Its refill from node 1 is throttled.
+fn start_slow_refill(name: &str, nodes: &[i32]) -> Cluster {
+    let options = Options::five_nodes().shards(&[4; 7]).kafka("follower.replication.throttled.rate", "10000");
+    let mut cluster = Cluster::start_with(name, options);
+    fill_segments(&mut cluster, nodes);
+    cluster.run_command(
+        "topic alter t --config follower.replication.throttled.replicas=* --config min.insync.replicas=1",
+    );
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    cluster.wait("it is copied to other nodes", FORMATION_TIMEOUT, |cluster| {
+        let replicas = cluster.replicas("t", 0);
+        replicas.len() == 3 && !replicas.contains(&4)
+    });
+    cluster
+}
+
+#[test]
+fn replicas_that_were_given_up_stay_until_the_refill_is_complete() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_slow_refill("returned-copies", &[1, 4, 5]);
+    cluster.kill(1);
+    cluster.restart(4);
+    cluster.wait("the partition continues on the returned replica", FORMATION_TIMEOUT, |cluster| {
+        let (_, output) = cluster.try_command("cluster recover-partitions --dead-nodes 1 --accept-loss");
+        output.contains("recovered 1") && output.contains("ALL RECORDS SINCE THE EARLIER RECOVERY")
+    });
+    assert_eq!(cluster.readable("t"), 5);
+    cluster.restart(5);
+    cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
+    cluster.wait("the copy that is no longer needed is deleted", FORMATION_TIMEOUT, |cluster| {
+        !oldest_segment(cluster, 5).exists()
+    });
+}
+
+#[test]
+fn operators_do_not_lower_the_replication_factor_of_a_recovered_partition_by_accident() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_slow_refill("changed-refill", &[1, 2, 4, 5]);
+    let row = ReassignableTopic::default()
+        .with_name(str_bytes("t").into())
+        .with_partitions(vec![ReassignablePartition::default().with_replicas(None)]);
+    let cancel = AlterPartitionReassignmentsRequest::default().with_topics(vec![row]);
+    let response: AlterPartitionReassignmentsResponse =
+        cluster.connect(1).request(ApiKey::AlterPartitionReassignments, 0, &cancel).unwrap();
+    assert_eq!(response.responses[0].partitions[0].error_code, ErrorCode::InvalidReplicaAssignment.code());
+    // Node 2 has the survivor, which is not assigned at this step.
+    cluster.run_command("cluster drain 2 --timeout 60");
+    let (code, output) = cluster.try_command("cluster remove 2");
+    assert!(code == Some(1) && output.contains("the second copy"), "{output}");
+    let (code, output) = cluster.try_command("cluster drain 1 --timeout 3");
+    assert!(code == Some(1) && output.contains("being recovered"), "{output}");
+    cluster.restart(4);
+    cluster.restart(5);
+    cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
+    cluster.run_command("cluster drain 1 --timeout 60");
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    let replicas = cluster.replicas("t", 0);
+    assert!(replicas.len() == 4 && replicas[0] > 2, "{replicas:?}");
+    assert_eq!(cluster.readable("t"), 5);
 }
 
 /// Starts a cluster whose only transaction coordinator is on these nodes.

@@ -24,6 +24,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
+use super::recovery::{is_overruled, survivor_count};
 use super::{AdminResponse, Controller, EntryError, Plan, PlanContext, REQUEST_PARTITIONS_MAX};
 use crate::balancer::{self, PartitionKey};
 use crate::command::{Command, MetadataReplica, Replica};
@@ -215,12 +216,17 @@ impl Controller {
 
     fn check_drained(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), EntryError> {
         let hosted_replicas = replica_count(&self.speculative, node);
-        if hosted_replicas == 0 || context.snapshot.fenced.contains(&node) {
-            return Ok(());
-        }
-        let message = format!(
-            "Node {node} is up and holds {hosted_replicas} replica(s): move them away first (chronik-server cluster drain {node})."
-        );
+        let message = match (hosted_replicas, survivor_count(&self.speculative, node)) {
+            _ if context.snapshot.fenced.contains(&node) => return Ok(()),
+            (0, 0) => return Ok(()),
+            (0, survivors) => format!(
+                "Node {node} has the second copy of {survivors} recovered partition(s): wait until they have been copied to their \
+                 new replicas."
+            ),
+            _ => format!(
+                "Node {node} is up and holds {hosted_replicas} replica(s): move them away first (chronik-server cluster drain {node})."
+            ),
+        };
         Err(EntryError::new(ResponseError::InvalidRequest, message))
     }
 
@@ -336,7 +342,8 @@ fn plan_partition(
     let partition = at
         .and_then(|at| existing_topic.partitions.get(at))
         .ok_or_else(|| unknown(format!("Unable to find partition {name}:{index}.")))?;
-    if state.awaits_recovery(PartitionKey(existing_topic.id, index)) {
+    let recovery = state.recovery(PartitionKey(existing_topic.id, index));
+    if recovery.as_ref().is_some_and(|recovery| !recovery.is_refilling) {
         let message = format!(
             "Partition {name}:{index} is being recovered, and can be reassigned once it has a verified leader."
         );
@@ -344,11 +351,30 @@ fn plan_partition(
     }
     let requested_nodes: Vec<NodeId> = match &request.replicas {
         Some(nodes) => nodes.iter().map(|node| NodeId(node.0)).collect(),
+        // Going back would leave the recovered replica as the only one.
+        None if recovery.is_some() => {
+            let message = format!(
+                "Partition {name}:{index} is getting its replicas back after a recovery, which cannot be cancelled: assign \
+                 it to other brokers instead."
+            );
+            return Err(EntryError::new(ResponseError::InvalidReplicaAssignment, message));
+        }
         None => original_brokers(partition)?,
     };
     check_nodes(&requested_nodes, state)?;
     let target = partition.target();
-    let factor = target.len();
+    // Until its last step, a recovery has assigned only some of the replicas.
+    let unfinished = recovery.filter(|one| !one.is_at_last_step() && !is_overruled(partition, one));
+    let factor = unfinished.map_or(target.len(), |one| one.nodes.len());
+    let planned_factor = request.unknown_tagged_fields.get(&tags::PLANNED_FACTOR);
+    if planned_factor
+        .is_some_and(|planned| u16::try_from(factor).is_ok_and(|factor| planned[..] != factor.to_be_bytes()))
+    {
+        let message = format!(
+            "The replication factor of {name}:{index} is {factor}, but the move was planned for another."
+        );
+        return Err(EntryError::new(ResponseError::ReassignmentInProgress, message));
+    }
     if !allow_replication_factor_change && request.replicas.is_some() && requested_nodes.len() != factor {
         let message = format!("The replication factor is changed from {factor} to {}", requested_nodes.len());
         return Err(EntryError::new(ResponseError::InvalidReplicationFactor, message));

@@ -156,7 +156,8 @@ impl Recovery<'_> {
                     self.summary.elsewhere.push(partition_id.directory_name());
                     if topic.is_internal() {
                         let term = Term(recorded_term + BLIND_TERM_INCREASE);
-                        let commands = state.begin_recovery(key, (node, None), term, vec![node], Vec::new());
+                        let commands =
+                            state.begin_recovery(key, (node, None), term, vec![node], Default::default());
                         commands.iter().for_each(|command| apply(&mut state, command));
                     }
                     continue;
@@ -178,7 +179,8 @@ impl Recovery<'_> {
                 }
                 if prefix.is_none() && recorded_term > 0 {
                     let term = Term(recorded_term + BLIND_TERM_INCREASE);
-                    let commands = state.begin_recovery(key, (node, None), term, vec![node], Vec::new());
+                    let commands =
+                        state.begin_recovery(key, (node, None), term, vec![node], Default::default());
                     commands.iter().for_each(|command| apply(&mut state, command));
                 }
                 if let Some(mut prefix) = prefix {
