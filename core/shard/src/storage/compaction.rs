@@ -432,7 +432,8 @@ impl Storage {
         }
     }
 
-    /// Proposes the offset up to which every replica, including learners, is compacted.
+    /// Proposes the offset up to which every replica is compacted. That includes one which has left the Raft group but is still
+    /// assigned, because it keeps its records and may be added again.
     fn propose_compacted(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
         let (Some(partition), Some(members), Some(state)) = (
             context.partitions.get(&group),
@@ -443,7 +444,10 @@ impl Storage {
         };
         let local_offset = partition.files.compacted_to();
         let lists = [&members.voters, &members.voters_outgoing, &members.learners, &members.learners_next];
-        let others = lists.into_iter().flatten().filter(|peer| **peer != state.peer.0);
+        let assigned = context.partition_view(group).into_iter().flat_map(|view| &*view.replicas);
+        let assigned = assigned.filter(|one| !partition.gone.contains(&one.peer));
+        let all = lists.into_iter().flatten().chain(assigned.map(|one| &one.peer.0));
+        let others = all.filter(|peer| **peer != state.peer.0);
         let reported = |peer: &u64| match self.compactor.replica_offsets.get(&(group, PeerId(*peer))) {
             Some((reported, up_to)) if *reported == term => *up_to,
             _ => KafkaOffset(0),

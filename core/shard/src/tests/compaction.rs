@@ -6,6 +6,7 @@ use chronik_core_config::layers::ConfigMap;
 use chronik_core_config::topic::TopicConfig;
 use chronik_core_metadata::snapshot::{Snapshot, SnapshotBuilder};
 use chronik_net_codec::ErrorCode;
+use chronik_raft::driver::MemberChange;
 use chronik_wal::batch;
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::planted::{Bug, plant};
@@ -318,6 +319,30 @@ fn a_replica_that_was_down_does_not_bring_a_key_back() {
         assert_eq!(offsets_of(&remaining, "gone"), NO_OFFSETS, "on node {node}: {remaining:?}");
         assert_eq!(offsets_of(&remaining, "kept"), [1]);
     }
+}
+
+#[test]
+fn a_replica_that_leaves_and_rejoins_during_one_reassignment_does_not_bring_a_key_back() {
+    let mut cluster = Cluster::new();
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &COMPACTED_CONFIGS);
+    let leader = cluster.wait_for_leader(group);
+    let others = cluster.other_running_nodes(leader);
+    let (down_node, returning_node) = (others[1], others[0]);
+    cluster.produce_keyed(group, &[("gone", Some("1")), ("kept", Some("1"))]);
+    cluster.kill(down_node, true);
+    super::membership::reassign(&mut cluster, &[leader, returning_node, down_node]);
+    cluster.advance(10_000);
+    assert_eq!(offsets_of(&cluster.replica_records(returning_node, group), "gone"), [0]);
+    // The replica stays assigned while the reassignment waits for the other node.
+    let peer = cluster[returning_node].shard.context.driver.state(group).unwrap().peer;
+    cluster[leader].shard.context.driver.change_member(group, MemberChange::Remove(peer)).unwrap();
+    super::membership::reassign(&mut cluster, &[leader, down_node]);
+    cluster.produce_keyed(group, &[("gone", None)]);
+    for _ in 0..4 {
+        (0..2).for_each(|_| cluster.produce_keyed(group, &[("other", Some("more"))]));
+        cluster.advance(ROUND_MS + 60_000);
+    }
+    assert_eq!(offsets_of(&cluster.replica_records(leader, group), "gone"), [2], "the tombstone is kept");
 }
 
 #[test]
