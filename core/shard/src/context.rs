@@ -78,6 +78,8 @@ pub(crate) struct ShardContext {
     /// The partitions whose Raft groups belong to this shard, whether or not this node has a replica.
     pub(super) partition_keys: BTreeMap<RaftGroupId, PartitionKey>,
     pub(super) retained_replica_checks: RetainedReplicaChecks,
+    /// Until when (monotonic ms) a partition's learner is not throttled, because its only voter needs it for a repair.
+    pub(super) repairing_learners: BTreeMap<RaftGroupId, u64>,
     pub(super) log_starts: LogStarts,
     pub(super) snapshot: Arc<Snapshot>,
     /// Nodes whose peer connections are up.

@@ -474,7 +474,7 @@ impl Shard {
     fn job_done(&mut self, id: JobId, done: JobDone) {
         let Some(owner) = self.context.jobs.remove(&id) else { return };
         let corrupt =
-            done.read_error().and_then(|error| self.storage.record_read_error(&self.context, id, error));
+            done.read_error().and_then(|error| self.storage.record_read_error(&mut self.context, id, error));
         // Leadership moves only for a reader that is waiting, because the repair itself does not need that.
         if let Some(group) =
             corrupt.filter(|_| !matches!(owner, JobOwner::ScrubRead(_) | JobOwner::RepairSource { .. }))

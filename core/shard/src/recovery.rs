@@ -63,20 +63,21 @@ impl ShardContext {
     /// Returns the other nodes that are up and have an earlier member that can repair the copy which a recovery has
     /// chosen. With compaction, only a survivor can, because others may have removed records in favour of lost ones.
     pub(crate) fn surviving_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
-        let key = self.partition_key(group).filter(|_| self.is_continuing_a_copy(group));
-        let recovery = key.and_then(|key| self.snapshot.recovery(key));
+        let recovery = self.partition_key(group).and_then(|key| self.snapshot.recovery(key));
+        let Some(recovery) = recovery.filter(|recovery| recovery.source.is_some()) else { return Vec::new() };
         let is_never_compacted = |partition: &Partition| {
             !partition.is_compacted() && partition.files.compacted_to() == KafkaOffset(0)
         };
-        let view = self.partition_view(group).filter(|_| recovery.is_some());
-        let given_up = view.filter(|_| self.partitions.get(&group).is_some_and(is_never_compacted));
+        let view = self
+            .partition_view(group)
+            .filter(|_| self.partitions.get(&group).is_some_and(is_never_compacted));
         let survives = |replica: &&Replica| {
             replica.node != self.node
                 && self.nodes_up.contains(&replica.node)
                 && !self.snapshot.is_lost(**replica)
         };
-        (recovery.into_iter().flat_map(|recovery| &recovery.survivors))
-            .chain(given_up.into_iter().flat_map(|view| &*view.replicas))
+        (recovery.survivors.iter())
+            .chain(view.into_iter().flat_map(|view| view.replicas.iter().chain(&recovery.given_up)))
             .filter(survives)
             .map(|replica| replica.node)
             .collect()
@@ -90,13 +91,18 @@ impl ShardContext {
                 .is_some_and(|(key, state)| self.is_earlier_member(key, state.peer))
     }
 
-    /// Returns the other nodes whose replicas are among `voters`, and have not been replaced.
-    fn other_voter_nodes(&self, group: RaftGroupId, voters: &[PeerId]) -> Vec<NodeId> {
-        let Some(partition) = self.partitions.get(&group) else { return Vec::new() };
-        let is_other_voter = |one: &&Replica| {
-            one.node != self.node && voters.contains(&one.peer) && !partition.gone.contains(&one.peer)
+    /// Returns the other nodes whose replicas are voters or learners, and have not been replaced.
+    fn other_member_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
+        let Some((partition, raft)) = self.partitions.get(&group).zip(self.driver.configuration(group))
+        else {
+            return Vec::new();
         };
-        partition.members.iter().filter(is_other_voter).map(|one| one.node).collect()
+        let is_other_member = |one: &&Replica| {
+            (raft.voters.contains(&one.peer.0) || raft.learners.contains(&one.peer.0))
+                && one.node != self.node
+                && !partition.gone.contains(&one.peer)
+        };
+        partition.members.iter().filter(is_other_member).map(|one| one.node).collect()
     }
 
     fn replica_status(&self, group: RaftGroupId, without: Option<NodeId>) -> ReplicaStatus {
@@ -150,7 +156,7 @@ impl Shard {
                     report.has_earlier_files = self.storage.has_replaced_dir(group);
                     if self.storage.repairs.has_corrupt_segment(group) {
                         // Each of these may have the only intact copy of the segment, until it is named as dead.
-                        let holders = self.context.other_voter_nodes(group, &report.voters);
+                        let holders = self.context.other_member_nodes(group);
                         report.leads &= without.is_none_or(|node| !holders.contains(&node));
                         report.awaited_nodes.extend(holders);
                     }

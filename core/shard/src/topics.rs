@@ -182,6 +182,8 @@ impl Shard {
         }
         if self.context.driver.state(group).is_some_and(|state| is_kept(state.peer)) {
             self.context.apply_assignment(group, partition.replicas.to_vec());
+            // What was verified for an earlier assignment says nothing about the removals of this one.
+            self.context.retained_replica_checks.forget(group);
             self.replication.drive_membership(&mut self.context, group);
             self.replication.recheck_preferred_leader(&self.context, group);
             return self.replication.refresh_isr(&mut self.context, group);

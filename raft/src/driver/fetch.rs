@@ -5,7 +5,11 @@ use bytes::Bytes;
 use chronik_wal::entry::{LogEntry, LogStart};
 use chronik_wal::types::{RaftGroupId, RaftIndex};
 
+use raft::eraftpb::{Message, MessageType};
+use raft::{ProgressState, StateRole};
+
 use super::Driver;
+use crate::group::Group;
 
 /// Maximum number of queued evictions that one call to `evict` processes. It is called at least once per
 /// shard step.
@@ -19,6 +23,9 @@ impl Driver {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
         group.flush_proposals();
+        if entries.is_empty() {
+            group.probe_learners_before(low);
+        }
         let waiters = group.storage_mut().set_fetched_entries(low, entries);
         for waiter in waiters {
             group.node.on_entries_fetched(waiter);
@@ -117,5 +124,32 @@ impl Driver {
         let (id, released_index) = (group.id, group.storage().tail.released());
         let evictable_index = group.deferred_eviction_index.take_if(|up_to| *up_to <= released_index);
         self.eviction_queue.extend(evictable_index.map(|up_to| (id, up_to)));
+    }
+}
+
+impl Group {
+    /// Sends an append without entries to each learner whose next entry cannot be read. A new leader would otherwise never
+    /// learn which entries that learner has, and could not use it for a repair.
+    fn probe_learners_before(&mut self, unreadable: RaftIndex) {
+        let (raft, index) = (&mut self.node.raft, unreadable.0.saturating_sub(1));
+        let Some(log_term) = raft.raft_log.term(index).ok().filter(|_| raft.state == StateRole::Leader)
+        else {
+            return;
+        };
+        let is_unconfirmed = |id: &u64| {
+            raft.prs().get(*id).is_some_and(|one| {
+                one.state == ProgressState::Probe && one.next_idx == unreadable.0 && one.matched < index
+            })
+        };
+        let mut learners =
+            Vec::from_iter(raft.prs().conf().learners().iter().copied().filter(is_unconfirmed));
+        learners.sort_unstable();
+        for learner in learners {
+            let mut message = Message::default();
+            message.set_msg_type(MessageType::MsgAppend);
+            (message.from, message.to, message.term) = (raft.id, learner, raft.term);
+            (message.index, message.log_term, message.commit) = (index, log_term, raft.raft_log.committed);
+            raft.msgs.push(message);
+        }
     }
 }

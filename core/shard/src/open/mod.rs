@@ -222,6 +222,7 @@ impl Shard {
             lost_files: BTreeMap::new(),
             partition_keys,
             retained_replica_checks: Default::default(),
+            repairing_learners: Default::default(),
             log_starts: Default::default(),
             snapshot,
             nodes_up: std::collections::BTreeSet::new(),

@@ -144,13 +144,14 @@ impl ShardContext {
             replicas.filter(|replica| replica.node != self.node && !partition.gone.contains(&replica.peer));
         let with_offsets =
             others.map(|replica| (*replica, reported.and_then(|all| all.get(&replica.peer)).copied()));
-        // No replica waits for a new one that has not caught up.
+        // A learner is awaited only if the partition had one replica, because no other can then have the oldest records.
+        let had_one_replica = self.partition_view(partition.group).is_some_and(|view| view.base.len() == 1);
         let is_new = |replica: &Replica| {
             self.partition_view(partition.group).is_some_and(|view| view.adding.contains(replica))
-                && self
-                    .driver
-                    .configuration(partition.group)
-                    .is_some_and(|one| !one.voters.contains(&replica.peer.0))
+                && self.driver.configuration(partition.group).is_some_and(|one| {
+                    let is_awaited = had_one_replica && one.learners.contains(&replica.peer.0);
+                    !one.voters.contains(&replica.peer.0) && !is_awaited
+                })
         };
         with_offsets.filter(|(replica, offsets)| offsets.is_some() || !is_new(replica)).collect()
     }
@@ -183,6 +184,17 @@ impl ShardContext {
         let silent =
             others.into_iter().filter(|(_, offsets)| offsets.is_none()).map(|(replica, _)| replica.node);
         silent.chain(self.fuller_replicas(group).into_iter().map(|(_, node)| node)).collect()
+    }
+
+    /// Returns the learners that have, or may have, records before those of the local one.
+    pub(crate) fn learners_with_older_records(&self, group: RaftGroupId) -> Vec<PeerId> {
+        let nodes = self.nodes_with_older_records(group);
+        let learners = self.driver.configuration(group).into_iter().flat_map(|one| &one.learners);
+        let has_records = |peer: &PeerId| {
+            self.node_of(group, *peer).is_some_and(|node| nodes.contains(&node))
+                && self.partitions.get(&group).is_some_and(|partition| !partition.gone.contains(peer))
+        };
+        learners.copied().map(PeerId).filter(has_records).collect()
     }
 
     /// Returns whether another replica has, or may have, records before those of the local one.

@@ -271,7 +271,10 @@ impl Replication {
         ) else {
             return;
         };
-        let peers: Vec<PeerId> = target.iter().map(|replica| replica.peer).collect();
+        // A learner with older records must become a voter and lead, even if its move was cancelled.
+        let mut peers = context.learners_with_older_records(group);
+        peers.retain(|peer| target.iter().all(|replica| replica.peer != *peer));
+        peers.extend(target.iter().map(|replica| replica.peer));
         let urgency = context.urgency(group) as usize;
         let members = Members {
             own: state.peer,

@@ -121,7 +121,7 @@ impl Replication {
 
     fn throttled_members(&self, context: &ShardContext, group: RaftGroupId) -> Vec<PeerId> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
-        if self.send_rate(context, group).is_none() || context.awaits_refill(group) {
+        if self.send_rate(context, group).is_none() || context.is_exempt_from_throttle(group) {
             return Vec::new();
         }
         let in_sync = partition.in_sync.nodes();
@@ -325,7 +325,7 @@ impl Replication {
     fn is_follower_throttled(&self, context: &ShardContext, group: RaftGroupId) -> bool {
         let Some(partition) = context.partitions.get(&group) else { return false };
         if !self.is_in_throttled_replicas(context, partition, &partition.config.follower_throttled)
-            || context.awaits_refill(group)
+            || context.is_exempt_from_throttle(group)
         {
             return false;
         }

@@ -7,6 +7,9 @@ use chronik_wal::types::RaftGroupId;
 
 use crate::context::ShardContext;
 
+/// How long a declined request for a repair lifts the throttle. Such requests are repeated more often.
+const REPAIR_EXEMPTION_MS: u64 = 10_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
     /// The partition accepts records without the new replica.
@@ -33,9 +36,23 @@ impl ShardContext {
         }
     }
 
-    /// Returns whether a recovered partition rejects records until it has another replica, which is then not throttled. Any
-    /// of its replicas can tell.
-    pub(crate) fn awaits_refill(&self, group: RaftGroupId) -> bool {
+    /// Notes that a learner has declined to repair the only voter. It can do so only once it has caught up and compacted as far.
+    pub(crate) fn on_repair_declined(&mut self, group: RaftGroupId) {
+        let now_ms = self.now.mono_ms;
+        self.repairing_learners.retain(|_, until_ms| *until_ms > now_ms);
+        if self.voter_count(group) == 1 {
+            self.repairing_learners.insert(group, now_ms + REPAIR_EXEMPTION_MS);
+        }
+    }
+
+    /// Returns whether clients wait for a partition's new replica, which is then not throttled. Any of its replicas can tell.
+    pub(crate) fn is_exempt_from_throttle(&self, group: RaftGroupId) -> bool {
+        self.awaits_refill(group)
+            || self.repairing_learners.get(&group).is_some_and(|until_ms| *until_ms > self.now.mono_ms)
+    }
+
+    /// Returns whether a recovered partition rejects records until it has another replica.
+    fn awaits_refill(&self, group: RaftGroupId) -> bool {
         let Some((partition, view)) = self.partitions.get(&group).zip(self.partition_view(group)) else {
             return false;
         };

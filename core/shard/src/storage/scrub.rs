@@ -35,6 +35,8 @@ pub(crate) struct Verification {
     group: RaftGroupId,
     requester: Requester,
     progress: ScrubProgress,
+    /// The offset at which a read has failed.
+    failed_at: Option<KafkaOffset>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -183,7 +185,7 @@ impl Storage {
     ) {
         let mut progress = ScrubProgress::default();
         progress.next_offset = from.0;
-        self.verify_next(context, Box::new(Verification { group, requester, progress }));
+        self.verify_next(context, Box::new(Verification { group, requester, progress, failed_at: None }));
     }
 
     fn verify_next(&mut self, context: &mut ShardContext, mut verification: Box<Verification>) {
@@ -235,6 +237,7 @@ impl Storage {
                     .partitions
                     .get(&verification.group)
                     .and_then(|partition| partition.files.segment_bounds(from));
+                verification.failed_at = Some(from);
                 verification.progress.next_offset = bounds.map_or(from.0 + 1, |bounds| bounds.next_offset.0);
                 verification.progress.errors.push(match error {
                     FilesError::Damaged { path, position, what } => {
@@ -306,7 +309,8 @@ impl Storage {
                 context.reply(call, Reply::Scrubbed(verification.progress))
             }
             Requester::Leader(node, from) => {
-                self.report_verified(context, (node, from), verification.group, &verification.progress)
+                let Verification { group, progress, failed_at, .. } = verification;
+                self.report_verified(context, (node, from), group, &progress, failed_at)
             }
             Requester::Storage(_) => {}
             Requester::Background => {

@@ -343,6 +343,41 @@ fn a_replica_that_stays_but_has_lost_its_directory_is_rebuilt_before_the_others_
     }
 }
 
+/// Leaves node 1 as the only replica, and moves it to node 2, which stops at the corrupt last batch of the third segment.
+fn stalled_move() -> (Cluster, Vec<(PathBuf, Vec<u8>)>) {
+    let (mut cluster, _) = cluster_with_segments("0", &[]);
+    super::membership::reassign(&mut cluster, &[1]);
+    cluster.wait_until("one replica is left", |cluster| is_assigned_to(cluster, &[1]));
+    cluster.advance(10_000);
+    let before = segments(&cluster[1]);
+    cluster[1].disk.flip_bit(&before[2].0, 11_000, 0);
+    super::membership::reassign(&mut cluster, &[2]);
+    cluster.advance(20_000);
+    (cluster, before)
+}
+
+#[test]
+fn a_cancelled_move_keeps_its_copy_only_while_that_has_a_batch_which_is_corrupt_on_the_source() {
+    for restarts_source in [false, true] {
+        // The target has the first two batches of the third segment, whose repair it cannot complete.
+        for (segment, is_kept) in [(None, false), (Some(1), false), (Some(2), true)] {
+            let (mut cluster, before) = stalled_move();
+            if let Some(segment) = segment {
+                cluster[1].disk.flip_bit(&before[segment].0, 6_000, 0);
+            }
+            if restarts_source {
+                cluster.kill(1, true);
+                cluster.restart(1);
+                cluster.advance(5_000);
+            }
+            super::membership::reassign(&mut cluster, &[1]);
+            cluster.advance(60_000);
+            assert_eq!(is_assigned_to(&cluster, &[1]), !is_kept, "{segment:?}, {restarts_source}");
+            assert!(segments(&cluster[1])[..2] == before[..2], "{segment:?}, {restarts_source}");
+        }
+    }
+}
+
 #[test]
 fn the_only_intact_replica_is_not_removed_while_its_node_is_down() {
     let (mut cluster, group) = cluster_with_segments("0", &[]);

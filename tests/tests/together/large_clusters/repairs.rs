@@ -93,6 +93,88 @@ fn a_cancelled_move_first_repairs_the_only_replica_from_what_it_has_copied() {
     }
 }
 
+/// Starts a cluster in which node 2 has copied at least `count` of the five records that only node 1 has.
+fn start_slow_move(name: &str, count: u64, prepare: impl Fn(&mut Cluster)) -> Cluster {
+    let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "200000");
+    let mut cluster = Cluster::start_with(name, options.kafka("log.scrub.bytes.per.second", "0"));
+    ["reading a segment failed", "cannot be repaired", "its data directory is empty"]
+        .into_iter()
+        .for_each(|message| cluster.allow_in_log(message));
+    prepare(&mut cluster);
+    cluster.run_command("topic alter t --config follower.replication.throttled.replicas=*");
+    cluster.reassign("t", &[2]);
+    cluster.wait("the first records are copied", FORMATION_TIMEOUT, |cluster| {
+        let files = fs::read_dir(cluster.data_dir(2).join("data/t-0")).into_iter().flatten().flatten();
+        let logs = files.filter(|file| file.path().extension().is_some_and(|one| one == "log"));
+        logs.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>() > count * 600_000
+    });
+    cluster
+}
+
+#[test]
+fn the_target_of_a_cancelled_move_refills_a_source_that_was_repaired() {
+    let _machine = lock::machine_shared();
+    for is_target_down in [false, true] {
+        let mut cluster = start_slow_move("fuller-learner", 1, |cluster| fill_segments(cluster, &[1]));
+        cluster.stop(1);
+        cluster.stop(2);
+        fs::remove_file(oldest_segment(&cluster, 1)).unwrap();
+        repair_log(&cluster, 1);
+        cluster.reassign("t", &[1]);
+        cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
+        if is_target_down {
+            cluster.restart(1);
+            wait_for_problem(&mut cluster, "lack their oldest records");
+            cluster.restart(2);
+        } else {
+            [2, 1].into_iter().for_each(|node| _ = cluster.restart(node));
+        }
+        cluster.wait("the move is cancelled", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [1]);
+        assert_eq!(cluster.readable("t"), 5);
+    }
+}
+
+#[test]
+fn an_empty_directory_waits_while_the_target_of_a_move_may_have_the_only_intact_segment() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_slow_move("late-learner", 1, |cluster| fill_segments(cluster, &[1]));
+    cluster.stop(2);
+    corrupt_oldest_segment(&cluster, 1);
+    _ = cluster.try_command("topic scrub t");
+    wait_for_problem(&mut cluster, "cannot be repaired");
+    let unmounted = cluster.directory().join("disk2");
+    fs::rename(cluster.data_dir(2), &unmounted).unwrap();
+    cluster.spawn(2);
+    wait_for_problem(&mut cluster, "waits with an empty data directory");
+    cluster.stop(2);
+    cluster.wipe(2);
+    fs::rename(&unmounted, cluster.data_dir(2)).unwrap();
+    cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
+    cluster.spawn(2);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn a_throttle_does_not_keep_the_target_of_a_move_from_repairing_a_compacted_source() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_slow_move("compacted-source", 1, |cluster| {
+        let configs =
+            [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01"), SMALL_SEGMENTS[0]];
+        cluster.create_on_nodes("t", &[&[1]], &configs);
+        let path = cluster.directory().join("records.txt");
+        // The last key is repeated, so a missing record shows how far compaction has come.
+        let records = (0..43).map(|key: u32| format!("{}:{}\n", key.min(39), "x".repeat(600_000)));
+        fs::write(&path, String::from_iter(records)).unwrap();
+        cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
+        cluster.wait("the source is compacted", FORMATION_TIMEOUT, |cluster| cluster.readable("t") < 43);
+    });
+    corrupt_oldest_segment(&cluster, 1);
+    cluster.reassign("t", &[1]);
+    cluster.wait("the move is cancelled", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [1]);
+    assert!(cluster.readable("t") >= 40);
+}
+
 #[test]
 fn a_node_that_dies_before_a_refill_can_be_drained() {
     let _machine = lock::machine_shared();

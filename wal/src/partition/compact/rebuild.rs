@@ -113,6 +113,13 @@ impl SegmentRebuild {
         Some(self.next_index).filter(|index| *index <= self.source.summary.last_index)
     }
 
+    /// Returns the offset after the batches that have been written. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_offset(&self) -> KafkaOffset {
+        self.next_offset
+    }
+
     /// Returns the new segment.
     ///
     /// # Panics

@@ -12,7 +12,7 @@ use chronik_net_codec::peer_protocol::REPLICA_VERIFICATION_FROM;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex};
 
 use super::wire::RepairMessage;
-use super::{RESPONSE_TIMEOUT_MS, SOURCE_READS_MAX, send_repair_message};
+use super::{RESPONSE_TIMEOUT_MS, SOURCE_READS_MAX, SegmentKey, send_repair_message};
 use crate::context::ShardContext;
 use crate::storage::Storage;
 
@@ -41,6 +41,15 @@ pub(crate) struct RetainedReplicaChecks(BTreeMap<RaftGroupId, RetainedReplicaChe
 impl RetainedReplicaChecks {
     pub(crate) fn forget(&mut self, group: RaftGroupId) {
         self.0.remove(&group);
+    }
+
+    /// Makes the check of a node's replica read a segment again that has turned out to be corrupt.
+    pub(super) fn rewind(&mut self, (group, base_offset): SegmentKey, node: NodeId) {
+        if let Some(check) =
+            self.0.get_mut(&group).filter(|one| one.replica.node == node && one.next > base_offset)
+        {
+            (check.next, check.is_in_flight, check.retry_at_ms) = (base_offset, false, 0);
+        }
     }
 }
 
@@ -157,14 +166,19 @@ impl Storage {
         (node, from): (NodeId, KafkaOffset),
         group: RaftGroupId,
         progress: &ScrubProgress,
+        failed_at: Option<KafkaOffset>,
     ) {
         self.repairs.source_reads -= 1;
         let is_intact = progress.errors.is_empty() && !context.lost_files.contains_key(&group);
         if let Some(check) = context.retained_replica_checks.0.get_mut(&group) {
             let first =
                 self.repairs.segments_of(group).next().filter(|one| !is_intact && one.is_unrepairable());
-            check.missing_entry = first
-                .and_then(|one| Some((one.rebuild.as_ref()?.next_index()?, one.declining_sources.clone())));
+            check.missing_entry = first.and_then(|one| {
+                // A rebuild that has passed the failed read has batches from a learner, and may never be completed.
+                let rebuild =
+                    one.rebuild.as_ref().filter(|rebuild| Some(rebuild.next_offset()) <= failed_at)?;
+                Some((rebuild.next_index()?, one.declining_sources.clone()))
+            });
         }
         let next = match context.partitions.get(&group).filter(|_| is_intact) {
             // The batches that are not in the files yet are in memory.

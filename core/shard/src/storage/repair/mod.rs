@@ -157,7 +157,7 @@ impl Storage {
     /// Records the failed read of any job. Returns the partition if one of its segments is corrupt.
     pub(crate) fn record_read_error(
         &mut self,
-        context: &ShardContext,
+        context: &mut ShardContext,
         job: JobId,
         error: &FilesError,
     ) -> Option<RaftGroupId> {
@@ -176,6 +176,7 @@ impl Storage {
         }
         self.repairs.segments.entry(key).or_insert_with(|| {
             context.metrics.corrupt_segments.add(1);
+            context.retained_replica_checks.rewind(key, context.node);
             tracing::error!(topic = &*partition.name.topic, partition = partition.name.index, %error, "reading a segment failed; it is repaired automatically if another replica has the records");
             CorruptSegment { id: bounds.id, rebuild: None, tried_sources: BTreeSet::new(), failed_sources: BTreeSet::new(), declining_sources: BTreeSet::new(), failures: 0, retry_at_ms: 0, suspect_from: key.1 }
         });
@@ -317,13 +318,15 @@ impl Storage {
     ) {
         match RepairMessage::decode(body) {
             Some(RepairMessage::Request { id, from, compacted_to }) => {
-                let mut files = context.partitions.get(&group).map(|partition| &partition.files);
-                if files.take_if(|files| files.compacted_to() < compacted_to).is_some() {
+                let is_behind =
+                    context.partitions.get(&group).is_some_and(|one| one.files.compacted_to() < compacted_to);
+                if is_behind {
                     self.compactor.request(group);
+                    context.on_repair_declined(group);
                 }
-                match files
-                    .filter(|_| self.repairs.source_reads < SOURCE_READS_MAX)
-                    .and_then(|files| files.read_entries(from, READ_BYTES_MAX))
+                match (context.partitions.get(&group))
+                    .filter(|_| !is_behind && self.repairs.source_reads < SOURCE_READS_MAX)
+                    .and_then(|partition| partition.files.read_entries(from, READ_BYTES_MAX))
                 {
                     Some(job) => {
                         self.repairs.source_reads += 1;
@@ -344,6 +347,7 @@ impl Storage {
                 let chunk = self.repairs.take_for_response(group, id, node);
                 if let Some(segment) = chunk.and_then(|chunk| self.repairs.segments.get_mut(&chunk.key)) {
                     segment.declining_sources.insert(node);
+                    context.on_repair_declined(group);
                 }
             }
             Some(RepairMessage::Response { id, batches }) => {
