@@ -18,7 +18,7 @@ use super::jobs::unlink_all;
 use super::names::{METADATA_FILE, SegmentFileKind, file_name};
 use super::open::DirectoryListing;
 use super::open_segment::{SegmentOpener, split_records};
-use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord};
+use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile, RaftFileHeader, RaftRecord};
 use super::scan::Scan;
 use super::segment::SegmentSummary;
 use super::{FileLimits, FileStore, PartitionIdentity, PartitionLog};
@@ -98,7 +98,7 @@ impl PartitionLog {
     }
 
     /// Makes the salvaged files durable, so that a checkpoint may refer to them, and rewrites
-    /// `partition.metadata` if it was lost.
+    /// `partition.metadata` if it was lost. Lost offsets no longer count as compacted.
     ///
     /// # Errors
     /// If a disk operation fails.
@@ -122,6 +122,13 @@ impl PartitionLog {
         let index = last.map(|(base, _)| dir.join(file_name(*base, SegmentFileKind::Index.extension())));
         unlink_all(disk, index, Reason::NoRecords)?;
         for (base, _) in &salvaged.segments {
+            if let Some(end) = salvaged.end {
+                limit_compacted_to(
+                    disk,
+                    &dir.join(file_name(*base, SegmentFileKind::Raft.extension())),
+                    end,
+                )?;
+            }
             for file_kind in [SegmentFileKind::Log, SegmentFileKind::Raft] {
                 let path = dir.join(file_name(*base, file_kind.extension()));
                 let sync = disk.open(&path, OpenMode::ReadWrite).and_then(|file| file.fdatasync());
@@ -177,6 +184,23 @@ impl PartitionLog {
         }
         Ok(())
     }
+}
+
+/// Rewrites a `.raft` file whose segment was compacted with keys from beyond `end`. New records get those offsets, and
+/// compaction would take them for done: it would remove their tombstones, but not the older values.
+fn limit_compacted_to(disk: &dyn Disk, path: &Path, end: FlushPoint) -> Result<(), FilesError> {
+    let bytes =
+        disk::read_file(disk, path, RAFT_FILE_BYTES_MAX).map_err(|error| FilesError::read(path, error))?;
+    let file = RaftFile::decode(path, bytes.clone(), |_| true)?;
+    if file.header.compacted_to <= end.next_offset {
+        return Ok(());
+    }
+    let header = RaftFileHeader { compacted_to: end.segment_base, ..file.header };
+    let mut contents = header.encode().to_vec();
+    file.records.iter().for_each(|record| record.encode(header.seed(), &mut contents));
+    // If this repair is interrupted, the next one must find the same corruption.
+    contents.extend_from_slice(&bytes[file.valid_bytes as usize..]);
+    replace_file(disk, path, &contents).map_err(|error| FilesError::write(path, "writing", error))
 }
 
 fn expects_files(to: SalvageTo) -> bool {

@@ -321,6 +321,32 @@ fn tombstone_outlives_the_deleted_value_and_is_removed_on_expiry() {
 }
 
 #[test]
+fn offsets_that_a_repair_has_discarded_do_not_count_as_compacted() {
+    let sim = Arc::new(SimDisk::new(1));
+    let mut rig = Rig::with_store(sim.clone(), store());
+    (rig.policy.segment_bytes, rig.policy.is_compacted) = (400, true);
+    let mut generator = EntryGenerator::new();
+    rig.append(&Vec::from_iter((0..30).map(|key| keyed_batch(&mut generator, &[(key.min(20), Some(key))]))));
+    assert!(rig.compact());
+    let (point, compacted_to) = (rig.sync(), rig.log.compacted_to());
+    let logs = sim.files().into_iter().filter(|path| path.extension().is_some_and(|one| one == "log"));
+    let mut truncated_count = 0;
+    for path in logs {
+        let disk = sim.crash(CrashPolicy::All);
+        let Some(position) = disk.contents(&path).unwrap().len().checked_sub(5) else { continue };
+        disk.flip_bit(&path, position as u64, 1);
+        let to = SalvageTo::Checkpoint(point);
+        let salvaged = PartitionLog::salvage(&disk, &store(), &identity(), to, LogStart::default()).unwrap();
+        PartitionLog::sync_salvaged(&disk, &store(), &identity(), &salvaged).unwrap();
+        let mut repaired = Rig::with_store(Arc::new(disk), store());
+        let log = repaired.try_reopen(salvaged.end, salvaged.start).unwrap().log;
+        assert!(log.compacted_to() <= log.written().next_offset, "{}", path.display());
+        truncated_count += usize::from(log.written().next_offset < compacted_to);
+    }
+    assert!(truncated_count > 0);
+}
+
+#[test]
 fn segments_that_startup_verifies_are_not_compacted() {
     let mut rig = compacted_rig(300);
     let mut generator = EntryGenerator::new();
