@@ -62,10 +62,15 @@ impl ClusterAdmin {
                  drained: add nodes first (cluster add)"
             )));
         }
-        let moves = plan::set_replication_factor(&view, topic, replicas);
-        self.reassign_in_batches(&moves, None)?;
-        self.wait_for_reassignments(|partition| partition.topic == topic && partition.is_reassigning())?;
-        Ok(moves.len())
+        let (mut view, mut changed) = (view, 0);
+        // A recovery that was running may have added replicas since the first plan.
+        for _ in 0..2 {
+            changed +=
+                self.reassign_in_batches(&plan::set_replication_factor(&view, topic, replicas), None)?;
+            view = self
+                .wait_for_reassignments(|partition| partition.topic == topic && partition.is_reassigning())?;
+        }
+        Ok(changed)
     }
 
     /// `cluster drain`.
