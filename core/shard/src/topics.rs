@@ -188,6 +188,10 @@ impl Shard {
             self.replication.recheck_preferred_leader(&self.context, group);
             return self.replication.refresh_isr(&mut self.context, group);
         }
+        // A node that was unregistered may have the only copy, and will never learn whether it is still needed.
+        if !self.context.is_registered(&self.context.snapshot) {
+            return;
+        }
         // Any local data belongs to a replica that was removed or has lost its log.
         let context = &self.context;
         let is_corrupt =

@@ -19,11 +19,13 @@ use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
 use chronik_wal::write_cache::restore_cache;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use uuid::Uuid;
 
 use super::completeness::{self, IncompleteWal};
 use super::start::StartError;
 use crate::config::server::Peer;
 use crate::metadata::balancer::PartitionKey;
+use crate::metadata::controller::reassign::replica_count;
 use crate::metadata::freshness::Freshness;
 use crate::metadata::security::CredentialChange;
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder};
@@ -185,6 +187,17 @@ fn check_identity(identity: &Identity, log: &MetadataLog, wals: &[Recovered]) ->
         .is_some_and(|registration| *registration.directory.as_bytes() != identity.directory);
     if is_replaced && wals.iter().any(|wal| !wal.groups.is_empty()) {
         return Err(StartError::Replaced(replaced_directory_error(identity.node)));
+    }
+    // A start would drop those replicas from the WALs.
+    if log.state.is_unregistered(&Uuid::from_bytes(identity.directory))
+        && replica_count(&log.state, identity.node) > 0
+    {
+        return Err(StartError::Replaced(format!(
+            "node {} was removed from the cluster while it had replicas: start it on an empty data directory to let it join \
+             again. Keep this directory until `cluster health` prints healthy, because it may have the only copy of a \
+             partition, which `log dump --records` reads",
+            identity.node
+        )));
     }
     Ok(())
 }

@@ -114,6 +114,12 @@ impl Storage {
             let view = context.snapshot.partition(&directory.topic, directory.index);
             let successor = context.partitions.get(&directory.files.group);
             let is_complete = view.is_none_or(|view| !view.is_reassigning());
+            if view.is_some_and(|view| context.local_peer_id(view).is_none()) {
+                tracing::warn!(path = %directory.files.path.display(),
+                    "the files of an earlier replica are kept, because its successor was removed and may not have had all their records"
+                );
+                return false;
+            }
             if view.is_none() {
                 directory.missing_below = KafkaOffset(0);
             } else if let Some(successor) = successor {
