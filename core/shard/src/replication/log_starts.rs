@@ -104,11 +104,37 @@ impl ShardContext {
         let agrees = |(_, offsets): &(Replica, Option<(KafkaOffset, _)>)| {
             offsets.is_some_and(|other| other.0 >= start)
         };
-        if self.other_replicas(partition).iter().all(agrees)
+        // Nothing else waits for a learner, but after this entry no replica would ask it for its oldest records.
+        let others = self.other_replicas(partition);
+        let is_counted = |peer: &u64| {
+            partition.gone.contains(&PeerId(*peer))
+                || others.iter().any(|(replica, _)| replica.peer.0 == *peer)
+        };
+        if others.iter().all(agrees)
+            && self.driver.configuration(group).is_some_and(|one| one.learners.iter().all(is_counted))
             && let Some(partition) = self.partitions.get_mut(&group)
         {
             partition.trimming = true;
             self.propose_log_start_without_waiter(group, KafkaOffset(-start.0));
+        }
+    }
+
+    /// Lets a leader that is a suspect repeat the entry of a deletion which `log repair` has discarded. Only a deletion
+    /// leaves the log start inside a segment, and a new replica would otherwise get the deleted records.
+    fn repeat_lost_deletion(&mut self, group: RaftGroupId) {
+        let is_inside_segment = |partition: &&Partition| {
+            let (start, segment) = (partition.log_start, partition.files.segment_bounds(partition.log_start));
+            let is_after_last =
+                start == partition.high_watermark && start > partition.files.start().base_offset;
+            segment.is_some_and(|one| one.base_offset < start && (start < one.next_offset || is_after_last))
+        };
+        let lost = self
+            .suspect(group)
+            .filter(is_inside_segment)
+            .filter(|one| !one.trimming)
+            .map(|one| one.log_start);
+        if let Some(start) = lost.filter(|_| self.leader_term(group).is_ok()) {
+            self.propose_log_start_without_waiter(group, start);
         }
     }
 
@@ -252,6 +278,7 @@ impl Replication {
             return;
         };
         context.log_starts.suspects.insert(group, REPEAT_AFTER_S);
+        context.repeat_lost_deletion(group);
         others.into_iter().for_each(|node| context.send_offsets(node, group, true));
     }
 

@@ -9,8 +9,8 @@
 //! a replica holds no data. If it and its replacement were both voters, the loss of one more node would cost
 //! the Raft group its quorum, even with all replicas in sync.
 //!
-//! A new replica has verified every batch that it received. If the target has none, one that stays is verified before any
-//! is removed (`storage/repair/kept_copy.rs`). A replica that lacks the oldest records (`log_starts.rs`) is replaced on
+//! A new replica has verified every batch that it received. If the target has none, or has fewer replicas than before, or only
+//! one, then one that stays is verified before any is removed (`storage/repair/kept_copy.rs`). A replica that lacks the oldest records (`log_starts.rs`) is replaced on
 //! its node before any other is removed. It first leaves the Raft group, which therefore never loses its quorum.
 //!
 //! A leader that is being removed first transfers leadership, and the next leader continues the reassignment.
@@ -26,6 +26,7 @@ use bytes::Bytes;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::requests::ReassignmentReport;
 use chronik_core_metadata::snapshot::PartitionView;
+use chronik_net_codec::peer_protocol::REPLICA_VERIFICATION_FROM;
 use chronik_raft::driver::{MemberChange, Proposal};
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
@@ -333,8 +334,23 @@ impl Replication {
         // A cancelled addition is still listed as one, but its copy leaves too.
         let is_new_copy =
             |added: &Replica| target.contains(added) || InternalBug::CancelledCopyCounts.is_planted();
-        let has_new_copy =
-            context.partition_view(group).is_some_and(|view| view.adding.iter().any(is_new_copy));
+        // Even a new copy may be hours old, which is too much of a risk if it is to be one of fewer, or the only one.
+        let rechecks_new_copy = !InternalBug::CancelledCopyCounts.is_planted()
+            && target
+                .iter()
+                .any(|one| !context.has_protocol_version_below(one.node, REPLICA_VERIFICATION_FROM));
+        let has_new_copy = context.partition_view(group).is_some_and(|view| {
+            let shrinks = target.len() < view.base.len() || target.len() == 1 && view.adding.len() > 1;
+            view.adding.iter().any(is_new_copy) && !(shrinks && rechecks_new_copy)
+        });
+        // Once it is a voter, the partition needs both nodes, so the check comes first.
+        if matches!((step, target), (Step::Change(MemberChange::Promote(peer)), [only]) if only.peer == peer)
+            && rechecks_new_copy
+            && !context.verify_retained_replica(group, target)
+        {
+            round.made_progress = true;
+            return;
+        }
         if is_reassigning
             && removes_voter
             && !is_replaced

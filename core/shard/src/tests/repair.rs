@@ -343,6 +343,32 @@ fn a_replica_that_stays_but_has_lost_its_directory_is_rebuilt_before_the_others_
     }
 }
 
+#[test]
+fn a_replica_that_was_added_earlier_is_verified_before_it_becomes_the_only_one() {
+    let (mut cluster, _) = cluster_with_segments("0", &[]);
+    super::membership::reassign(&mut cluster, &[1]);
+    cluster.wait_until("one replica is left", |cluster| is_assigned_to(cluster, &[1]));
+    cluster.kill(3, true);
+    super::membership::reassign(&mut cluster, &[2, 3]);
+    cluster.advance(20_000);
+    let before = segments(&cluster[2]);
+    cluster[2].disk.flip_bit(&before[0].0, 6_000, 0);
+    super::membership::reassign(&mut cluster, &[2]);
+    cluster.wait_until("the move is complete", |cluster| is_assigned_to(cluster, &[2]));
+    assert!(segments(&cluster[2]) == before);
+}
+
+#[test]
+fn the_target_of_a_move_is_repaired_before_it_becomes_the_only_replica() {
+    let (mut cluster, before) = stalled_move();
+    cluster[2].disk.flip_bit(&before[0].0, 6_000, 0);
+    cluster[1].disk.flip_bit(&before[2].0, 11_000, 0);
+    let group = cluster[1].group(TOPIC, 0);
+    scrub(&mut cluster, 1, group);
+    cluster.wait_until("the move is complete", |cluster| is_assigned_to(cluster, &[2]));
+    assert!(segments(&cluster[2])[0] == before[0]);
+}
+
 /// Leaves node 1 as the only replica, and moves it to node 2, which stops at the corrupt last batch of the third segment.
 fn stalled_move() -> (Cluster, Vec<(PathBuf, Vec<u8>)>) {
     let (mut cluster, _) = cluster_with_segments("0", &[]);

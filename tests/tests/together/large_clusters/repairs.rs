@@ -1,5 +1,7 @@
 //! Replicas that `log repair` has shortened are refilled, and nothing takes their missing records for deleted.
 
+use chronik_tests::process::eventually;
+
 use super::*;
 
 /// Starts a cluster in which `log repair` has cost nodes 1 and 2 the first record, and node 3, which has it, is down.
@@ -168,11 +170,59 @@ fn a_throttle_does_not_keep_the_target_of_a_move_from_repairing_a_compacted_sour
         fs::write(&path, String::from_iter(records)).unwrap();
         cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
         cluster.wait("the source is compacted", FORMATION_TIMEOUT, |cluster| cluster.readable("t") < 43);
+        // The target must close its only segment before it can compact.
+        cluster.run_command("topic alter t --reset segment.bytes");
     });
     corrupt_oldest_segment(&cluster, 1);
     cluster.reassign("t", &[1]);
     cluster.wait("the move is cancelled", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [1]);
     assert!(cluster.readable("t") >= 40);
+}
+
+#[test]
+fn a_new_replica_does_not_bring_back_records_whose_deletion_a_repair_has_discarded() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("discarded-deletion");
+    cluster.create_on_nodes("t", &[&[1]], &[]);
+    (0..5).for_each(|_| cluster.fill("t", 0, 1, 100_000));
+    delete_records(&mut cluster.connect(1), "t", 2);
+    cluster.wait("the records are in the file", FORMATION_TIMEOUT, |cluster| {
+        fs::metadata(oldest_segment(cluster, 1)).is_ok_and(|file| file.len() > 500_000)
+    });
+    // Until the segment is synced, a start restores it from the WAL.
+    eventually("the last record is given up", FORMATION_TIMEOUT, || {
+        cluster.stop(1);
+        let file = fs::File::options().write(true).open(oldest_segment(&cluster, 1)).unwrap();
+        file.write_all_at(b"\x01", 450_000).unwrap();
+        repair_log(&cluster, 1);
+        cluster.restart(1);
+        cluster.readable("t") == 2
+    });
+    cluster.reassign("t", &[2]);
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [2]);
+    assert_eq!(cluster.readable("t"), 2);
+}
+
+#[test]
+fn the_earlier_files_of_a_replica_stay_if_its_refill_is_given_up() {
+    let _machine = lock::machine_shared();
+    let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "1000");
+    let mut cluster = Cluster::start_with("refill-given-up", options);
+    fill_segments(&mut cluster, &[1, 2]);
+    cluster.run_command("topic alter t --config follower.replication.throttled.replicas=*");
+    cluster.stop(2);
+    fs::remove_file(oldest_segment(&cluster, 2)).unwrap();
+    repair_log(&cluster, 2);
+    cluster.restart(2);
+    cluster.wait("the new replica has its first segment", FORMATION_TIMEOUT, |cluster| {
+        oldest_segment(cluster, 2).exists()
+    });
+    cluster.reassign("t", &[1]);
+    cluster.wait("the files are left to the operator", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(2).contains("its successor was removed")
+    });
+    let entries = fs::read_dir(cluster.data_dir(2).join("data")).unwrap().flatten();
+    assert!(entries.into_iter().any(|entry| entry.path().join(format!("{:020}.log", 4)).exists()));
 }
 
 #[test]

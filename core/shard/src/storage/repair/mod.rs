@@ -321,8 +321,7 @@ impl Storage {
                 let is_behind =
                     context.partitions.get(&group).is_some_and(|one| one.files.compacted_to() < compacted_to);
                 if is_behind {
-                    self.compactor.request(group);
-                    context.on_repair_declined(group);
+                    self.compact_for_repair(context, group, compacted_to);
                 }
                 match (context.partitions.get(&group))
                     .filter(|_| !is_behind && self.repairs.source_reads < SOURCE_READS_MAX)
@@ -363,6 +362,20 @@ impl Storage {
                 }
             }
             None => tracing::debug!(node = node.0, "dropped a malformed repair message"),
+        }
+    }
+
+    /// Makes the local replica compact up to `offset`, so that it can repair one that has.
+    fn compact_for_repair(&mut self, context: &mut ShardContext, group: RaftGroupId, offset: KafkaOffset) {
+        self.compactor.request(group);
+        context.on_repair_declined(group);
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        // A replica that was copied recently may have all its records in the active segment.
+        let written = partition.files.written();
+        if written.segment_base < offset && offset <= written.next_offset {
+            partition.files.request_roll();
+            context.wal.revoke_direct_write_region(group);
+            self.write_behind.expedite(group);
         }
     }
 
