@@ -63,8 +63,9 @@ impl Shard {
         for (&group, partition) in
             context.partitions.iter().filter(|(group, _)| **group != RaftGroupId::METADATA)
         {
-            // A recovery keeps surviving copies that no longer belong to the partition.
-            let is_assigned = partition.members.iter().any(|member| member.node == context.node);
+            // A recovery keeps copies that no longer follow a leader.
+            let is_assigned = partition.members.iter().any(|member| member.node == context.node)
+                && !context.is_frozen(group);
             let is_reported_by_shard_0 =
                 || context.partition_view(group).is_some_and(|view| context.snapshot.lacks_majority(view));
             if context.lost_files.contains_key(&group) {

@@ -2,7 +2,7 @@
 //! describes itself to the controller, and continues as the only voter if it is chosen. Runs on every shard.
 //!
 //! Invariants:
-//! - Once the metadata has the recovery, the earlier replicas exchange no message and accept no record.
+//! - Once the metadata has the recovery, the earlier replicas exchange no message and serve no client.
 //! - They keep their files until the recovered replica leads and is verified, because another of them may have to be
 //!   chosen, or to repair it. The intact ones keep them until it has also been copied.
 
@@ -10,11 +10,12 @@ use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::membership::{ReplicaMessage, ReplicaReport, ReplicaStatus};
 use chronik_core_metadata::snapshot::PartitionView;
-use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
 use crate::partition::Partition;
+use crate::storage::Removal;
 use crate::{Shard, Timer};
 
 /// Interval at which a chosen replica checks whether its last writes as an earlier member are durable.
@@ -65,9 +66,8 @@ impl ShardContext {
     pub(crate) fn surviving_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
         let recovery = self.partition_key(group).and_then(|key| self.snapshot.recovery(key));
         let Some(recovery) = recovery.filter(|recovery| recovery.source.is_some()) else { return Vec::new() };
-        let is_never_compacted = |partition: &Partition| {
-            !partition.is_compacted() && partition.files.compacted_to() == KafkaOffset(0)
-        };
+        let is_never_compacted =
+            |partition: &Partition| !partition.is_compacted() && !partition.files.may_have_gaps();
         let view = self
             .partition_view(group)
             .filter(|_| self.partitions.get(&group).is_some_and(is_never_compacted));
@@ -89,6 +89,12 @@ impl ShardContext {
         self.snapshot.has_recoveries()
             && (self.partition_key(group).zip(self.driver.state(group)))
                 .is_some_and(|(key, state)| self.is_earlier_member(key, state.peer))
+    }
+
+    /// Returns whether the local replica is an earlier member that the assignment no longer lists.
+    pub(crate) fn is_unassigned(&self, group: RaftGroupId) -> bool {
+        self.is_frozen(group)
+            && self.partition_view(group).is_some_and(|view| view.replica_on(self.node).is_none())
     }
 
     /// Returns the other nodes whose replicas are voters or learners, and have not been replaced.
@@ -176,12 +182,23 @@ impl Shard {
         }
     }
 
-    /// Makes each local replica that a recovery has chosen the only voter of its Raft group.
+    /// Freezes the earlier members, and makes each local replica that a recovery has chosen the only voter of its Raft group.
     pub(crate) fn continue_recovered_replicas(&mut self) {
         let snapshot = self.context.snapshot.clone();
         for (key, recovery) in snapshot.recoveries() {
             let Some(view) = snapshot.partition(&key.0, key.1) else { continue };
-            let (context, group) = (&mut self.context, view.group);
+            let group = view.group;
+            // Without a leader, even a corrupt copy may be the best one.
+            let has_leader = view.leader.is_some_and(|leader| {
+                self.context.nodes_up.contains(&leader.node) && view.in_sync.contains(&leader.node)
+            });
+            if has_leader && view.replica_on(self.context.node).is_none() {
+                self.abandon_if_corrupt(group);
+            }
+            let context = &mut self.context;
+            if context.is_frozen(group) {
+                context.driver.freeze(group);
+            }
             self.storage.keep_replaced_dirs(group, recovery.peer);
             let Some(state) = context.driver.state(group).filter(|_| !recovery.is_refilling) else {
                 continue;
@@ -199,6 +216,17 @@ impl Shard {
                 Ok(false) => context.set_timer(context.now.mono_ms + RETRY_MS, Timer::Recovery),
                 Err(error) => context.fail(format!("recovering Raft group {group}: {error}")),
             }
+        }
+    }
+
+    /// Leaves the files of an earlier member to the operator if it is corrupt. Nothing would rebuild it, and it holds up the WAL.
+    fn abandon_if_corrupt(&mut self, group: RaftGroupId) {
+        let context = &self.context;
+        let running = context.driver.state(group).filter(|_| context.lost_files.contains_key(&group));
+        if let Some(peer) =
+            context.corrupt.get(&group).map(|one| one.peer).or(running.map(|state| state.peer))
+        {
+            self.remove_partition(group, Removal::Abandoned(peer));
         }
     }
 

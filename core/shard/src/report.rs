@@ -374,6 +374,8 @@ impl Shard {
                     totals.under_min_isr += usize::from(count < min_isr);
                     totals.at_min_isr += usize::from(count == min_isr);
                 }
+                // A recovery keeps this replica, which is no longer one of the partition's.
+                Some(_) if self.context.is_unassigned(*group) => {}
                 Some(Leadership::Unknown { .. }) | None => totals.offline += 1,
                 Some(Leadership::Elected { .. } | Leadership::Follower { .. }) => {}
             }

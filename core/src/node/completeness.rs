@@ -14,6 +14,7 @@ use chronik_wal::recovery::{Recovered, RecoveredGroup};
 use chronik_wal::shard_wal::{PARTITIONS, shard_directory};
 use chronik_wal::types::{RaftGroupId, ShardId};
 
+use crate::metadata::balancer::PartitionKey;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::MetadataState;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
@@ -102,16 +103,15 @@ pub(super) fn check_partitions(
     for topic in snapshot.topics.values() {
         for (view, index) in topic.partitions.iter().zip(0..) {
             let wal = &mut wals[usize::from(shard_of(view.group, identity.shards).0)];
-            let Some(local_replica) =
-                view.replica_on(identity.node).filter(|_| wal.damage.reason(view.group).is_none())
-            else {
+            let assigned = view.replica_on(identity.node);
+            let is_kept =
+                assigned.is_some() || snapshot.surviving_peer(PartitionKey(topic.id, index)).is_some();
+            if !is_kept || wal.damage.reason(view.group).is_some() {
                 continue;
-            };
+            }
             // The files of a joining replica may still be those of its predecessor, and are then set aside.
-            let recovered_group = wal
-                .groups
-                .get(&view.group)
-                .or((!view.adding.contains(&local_replica)).then_some(&empty_group));
+            let must_exist = assigned.is_some_and(|replica| !view.adding.contains(&replica));
+            let recovered_group = wal.groups.get(&view.group).or(must_exist.then_some(&empty_group));
             if let Some(recovered_group) = recovered_group
                 && let Some(evidence) = PartitionLog::find_batch_beyond_wal(
                     disk,

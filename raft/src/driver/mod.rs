@@ -225,6 +225,16 @@ impl Driver {
         self.group(group).map(Group::leadership)
     }
 
+    /// Makes a replica that a recovery has superseded know no leader, and so reject proposals. A sole voter would otherwise
+    /// lead for ever. Only [`Self::continue_as_sole_voter`] undoes this. Internal.
+    #[doc(hidden)]
+    pub fn freeze(&mut self, group: RaftGroupId) {
+        let Some(slot) = self.slot_of(group) else { return };
+        if !std::mem::replace(&mut self.group_at(slot).is_frozen, true) {
+            self.mark_dirty(slot);
+        }
+    }
+
     /// Returns whether [`Self::leadership`] has changed since it was last reported. If it changes back before the
     /// next call to [`Self::run_ready`], neither change is reported.
     #[must_use]

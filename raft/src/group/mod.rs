@@ -83,6 +83,8 @@ pub(crate) struct Group {
     pub is_out_of_memory: bool,
     /// Whether the leader must stop sending entries because the shard is throttling this replica.
     pub is_throttled: bool,
+    /// See [`crate::driver::Driver::freeze`].
+    pub is_frozen: bool,
     /// On the leader: members that are sent entries only when the shard allows it.
     pub throttled_members: Vec<ThrottledMember>,
     /// On the leader: members that cannot accept more entries. A member is added when it sets the
@@ -159,6 +161,7 @@ impl Group {
             received_entry_bytes: 0,
             is_out_of_memory: false,
             is_throttled: false,
+            is_frozen: false,
             throttled_members: Vec::new(),
             backpressured_peers: Vec::new(),
             write_cache_indexes: Vec::new(),
@@ -196,6 +199,7 @@ impl Group {
         let raft = &self.node.raft;
         let term = Term(raft.term);
         match raft.state {
+            _ if self.is_frozen => Leadership::Unknown { term },
             // The first condition saves a lookup in the log.
             StateRole::Leader
                 if self.reported_leadership == Some(Leadership::Leader { term })

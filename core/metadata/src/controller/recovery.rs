@@ -218,8 +218,9 @@ impl Controller {
     #[must_use]
     pub fn partitions_of_directory(&self, node: NodeId) -> Vec<(PartitionKey, RaftGroupId)> {
         let (state, all) = (&self.speculative, RecoveryRequest::default());
+        let returned = BTreeSet::from([node]);
         let is_held = |one: &Selected<'_>| {
-            let copies = copies(state, one, &BTreeSet::new());
+            let copies = copies(state, one, &returned);
             copies.into_iter().any(|replica| replica.node == node && !state.is_lost(replica))
         };
         selected(state, &all).into_iter().filter(is_held).map(|one| (one.key, one.partition.group)).collect()
@@ -289,11 +290,15 @@ fn given_up(state: &MetadataState, one: &Selected<'_>, live_nodes: &BTreeSet<Nod
     all.iter().copied().filter(is_given_up).filter(exists).collect()
 }
 
-/// Returns the number of partitions of which a node has a survivor that is not assigned.
+/// Returns the number of partitions of which a recovery keeps an earlier member on a node.
 pub(super) fn survivor_count(state: &MetadataState, node: NodeId) -> usize {
     let has_survivor = |(key, recovery): &(PartitionKey, Recovery)| {
         state.partition(&key.0, key.1).is_some_and(|partition| {
-            recovery.kept_survivors(&partition.replicas).any(|one| one.node == node && !state.is_lost(one))
+            let assigned = &partition.replicas;
+            recovery
+                .kept_survivors(assigned)
+                .chain(recovery.kept_given_up(assigned))
+                .any(|one| one.node == node && !state.is_lost(one))
         })
     };
     state.recoveries().filter(has_survivor).count()
@@ -493,10 +498,10 @@ fn nodes_to_refill(
 
 /// Returns whether an operator has assigned a partition to other nodes than its recovery would.
 pub(super) fn is_overruled(partition: &Partition, recovery: &Recovery) -> bool {
-    partition
-        .target()
-        .iter()
-        .any(|replica| replica.peer != recovery.peer && !recovery.nodes.contains(&replica.node))
+    let target = partition.target();
+    let is_left_out = |node: &NodeId| !target.iter().chain(&recovery.survivors).any(|one| one.node == *node);
+    target.iter().any(|replica| replica.peer != recovery.peer && !recovery.nodes.contains(&replica.node))
+        || recovery.is_refilling && recovery.nodes.iter().any(is_left_out)
 }
 
 /// Returns whether a recovered partition has a second copy, or cannot get one without replacing its survivors.

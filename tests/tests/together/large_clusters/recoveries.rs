@@ -44,6 +44,32 @@ fn a_replica_that_was_given_up_repairs_the_recovered_copy_only_without_compactio
     [false, true].into_iter().for_each(return_given_up_replicas);
 }
 
+#[test]
+fn a_replica_that_was_given_up_repairs_a_copy_whose_oldest_records_have_been_deleted() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("given-up-after-retention");
+    ["reading a segment failed", "cannot be repaired"]
+        .into_iter()
+        .for_each(|error| cluster.allow_in_log(error));
+    fill_segments(&mut cluster, &[1, 4, 5]);
+    let leader = cluster.leader("t", 0);
+    delete_records(&mut cluster.connect(leader), "t", 1);
+    cluster.wait("the segment is deleted", FORMATION_TIMEOUT, |cluster| !oldest_segment(cluster, 1).exists());
+    [1, 4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
+    let path = cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 1));
+    fs::File::options().write(true).open(path).unwrap().write_all_at(b"y", 300_000).unwrap();
+    cluster.restart(1);
+    cluster.wait("the partition continues on the corrupt copy", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    [4, 5].into_iter().for_each(|node| _ = cluster.restart(node));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 4);
+}
+
 fn return_given_up_replicas(is_compacted: bool) {
     let _machine = lock::machine_shared();
     let mut cluster = start("given-up-source");
@@ -55,6 +81,12 @@ fn return_given_up_replicas(is_compacted: bool) {
         cluster.run_command(
             "topic alter t --config cleanup.policy=compact --config min.compaction.lag.ms=3600000",
         );
+        let path = cluster.directory().join("record.txt");
+        fs::write(&path, format!("key:{}", "x".repeat(600_000))).unwrap();
+        cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
+        cluster.wait("a segment has been written with compaction", FORMATION_TIMEOUT, |cluster| {
+            cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 5)).exists()
+        });
     }
     [1, 4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
     corrupt_oldest_segment(&cluster, 1);
@@ -71,6 +103,8 @@ fn return_given_up_replicas(is_compacted: bool) {
         cluster.wait_healthy(FORMATION_TIMEOUT);
         return assert_eq!(cluster.readable("t"), 5);
     }
+    // That does not change what the other replicas have removed.
+    cluster.run_command("topic alter t --config cleanup.policy=delete");
     // The restart clears the failures of earlier attempts.
     cluster.stop(1);
     cluster.restart(1);
@@ -81,7 +115,7 @@ fn return_given_up_replicas(is_compacted: bool) {
         let (_, output) = cluster.try_command("cluster recover-partitions --topic t --accept-loss");
         output.contains("recovered 1") && output.contains("ALL RECORDS SINCE THE EARLIER RECOVERY")
     });
-    assert_eq!(cluster.readable("t"), 5);
+    assert_eq!(cluster.readable("t"), 6);
 }
 
 #[test]
@@ -434,6 +468,11 @@ fn replicas_that_were_given_up_stay_until_the_refill_is_complete() {
     let mut cluster = start_slow_refill("returned-copies", &[1, 4, 5]);
     cluster.kill(1);
     cluster.restart(4);
+    cluster.wait("node 4 is up", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("(5 up)")
+    });
+    let (code, output) = cluster.try_command("cluster remove 4");
+    assert!(code == Some(1) && output.contains("the second copy"), "{output}");
     cluster.wait("the partition continues on the returned replica", FORMATION_TIMEOUT, |cluster| {
         let (_, output) = cluster.try_command("cluster recover-partitions --dead-nodes 1 --accept-loss");
         output.contains("recovered 1") && output.contains("ALL RECORDS SINCE THE EARLIER RECOVERY")
@@ -444,6 +483,45 @@ fn replicas_that_were_given_up_stay_until_the_refill_is_complete() {
     cluster.wait("the copy that is no longer needed is deleted", FORMATION_TIMEOUT, |cluster| {
         !oldest_segment(cluster, 5).exists()
     });
+}
+
+#[test]
+fn a_replica_that_was_given_up_serves_no_client_although_it_is_the_only_voter() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_slow_refill("returned-sole-voter", &[1, 4, 5]);
+    cluster.kill(1);
+    cluster.restart(4);
+    cluster.wait("the partition continues on the returned replica", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 1 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    cluster.restart(1);
+    cluster.wait("node 1 sends its consumers away", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .connect(1)
+            .fetch("t", 0, 0, 0)
+            .is_ok_and(|fetched| fetched.error == ErrorCode::NotLeaderOrFollower)
+            && cluster.view(1).is_some_and(|view| view.topics["t"][&0].replicas.contains(&4))
+    });
+    assert!(oldest_segment(&cluster, 1).exists());
+}
+
+#[test]
+fn a_replica_that_was_given_up_and_returns_corrupt_is_left_to_the_operator() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_slow_refill("returned-corrupt", &[1, 4, 5]);
+    ["is corrupt", "is not recycled"].into_iter().for_each(|message| cluster.allow_in_log(message));
+    // After a crash, the WAL may still have the first segment.
+    cluster.restart(4);
+    cluster.stop(4);
+    fs::remove_file(cluster.data_dir(4).join(format!("data/t-0/{:020}.log", 1))).unwrap();
+    cluster.restart(4);
+    cluster
+        .wait("its files are set aside", FORMATION_TIMEOUT, |cluster| !oldest_segment(cluster, 4).exists());
+    let mut entries = fs::read_dir(cluster.data_dir(4).join("data")).unwrap().flatten();
+    assert!(entries.any(|entry| entry.path().join(format!("{:020}.log", 0)).exists()));
 }
 
 #[test]
@@ -471,6 +549,24 @@ fn operators_do_not_lower_the_replication_factor_of_a_recovered_partition_by_acc
     let replicas = cluster.replicas("t", 0);
     assert!(replicas.len() == 4 && replicas[0] > 2, "{replicas:?}");
     assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn a_replication_factor_that_is_set_during_a_refill_stays() {
+    let _machine = lock::machine_shared();
+    // Three replicas are assigned at this step, and four at the next.
+    for factor in [2, 3] {
+        let mut cluster = start_slow_refill("altered-refill", &[1, 2, 4, 5]);
+        std::thread::scope(|scope| {
+            scope.spawn(|| cluster.run_command(&format!("topic alter t --replicas {factor}")));
+            std::thread::sleep(Duration::from_secs(1));
+            cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
+        });
+        cluster.wait("the recovery has ended", FORMATION_TIMEOUT, |cluster| {
+            cluster.try_command("cluster status").1.contains("0 reassigning")
+        });
+        assert_eq!(cluster.replicas("t", 0).len(), factor);
+    }
 }
 
 /// Starts a cluster whose only transaction coordinator is on these nodes.

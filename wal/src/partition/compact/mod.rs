@@ -114,6 +114,15 @@ impl PartitionLog {
         if self.segments.is_empty() { self.start.base_offset } else { end }
     }
 
+    /// Returns whether any segment was written for a compacted topic, or by compaction. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_gaps(&self) -> bool {
+        self.segments
+            .iter()
+            .any(|segment| segment.summary.header.version >= super::raft_log_file::VERSION_COMPACTED)
+    }
+
     /// Returns the data that a round could compact now.
     #[must_use]
     pub fn compactable(&self, limits: &CompactionLimits) -> Compactable {
