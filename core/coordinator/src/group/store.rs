@@ -4,7 +4,7 @@
 //! Client reads use the committed value. To decide what to write next, the coordinator uses the newest value,
 //! even if it is pending, because the next record will follow that value in the partition log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
@@ -111,6 +111,8 @@ pub(crate) type GroupOffsets = BTreeMap<Name, BTreeMap<i32, Slot<OffsetAndMetada
 pub(crate) struct Store {
     groups: BTreeMap<Name, Slot<GroupValue>>,
     offsets: BTreeMap<Name, GroupOffsets>,
+    /// The groups in `offsets` by topic, because one request may delete thousands of topics.
+    groups_of_topic: BTreeMap<Name, BTreeSet<Name>>,
     in_flight: BTreeMap<AppendToken, Vec<RecordKey>>,
     /// The offsets of open transactions.
     pub(crate) txn_offsets: OpenTransactionOffsets,
@@ -284,14 +286,13 @@ impl Store {
         })
     }
 
-    /// Returns the offsets of all groups for a topic. The search cost is proportional to the number of
-    /// groups, not of offsets.
+    /// Returns the offsets of all groups for a topic, without visiting any other group.
     pub(crate) fn offsets_in_topic<'a>(
         &'a self,
         topic: &'a str,
     ) -> impl Iterator<Item = (&'a Name, &'a Name, i32, &'a Slot<OffsetAndMetadata>)> {
-        self.offsets.iter().flat_map(move |(group, topics)| {
-            let found = topics.get_key_value(topic);
+        self.groups_of_topic.get(topic).into_iter().flatten().flat_map(move |group| {
+            let found = self.offsets.get(group).and_then(|topics| topics.get_key_value(topic));
             found.into_iter().flat_map(move |(name, partitions)| {
                 partitions.iter().map(move |(partition, slot)| (group, name, *partition, slot))
             })
@@ -312,7 +313,11 @@ impl Store {
 
     fn offset_slot(&mut self, group: &Name, topic: &Name, partition: i32) -> &mut Slot<OffsetAndMetadata> {
         let topics = self.offsets.entry(group.clone()).or_default();
-        topics.entry(topic.clone()).or_default().entry(partition).or_default()
+        let partitions = topics.entry(topic.clone()).or_insert_with(|| {
+            self.groups_of_topic.entry(topic.clone()).or_default().insert(group.clone());
+            Default::default()
+        });
+        partitions.entry(partition).or_default()
     }
 
     fn drop_if_vacant(&mut self, key: &RecordKey) {
@@ -330,6 +335,10 @@ impl Store {
                 }
                 if partitions.is_empty() {
                     topics.remove(topic);
+                    let groups = self.groups_of_topic.get_mut(topic);
+                    if groups.is_some_and(|groups| groups.remove(group) && groups.is_empty()) {
+                        self.groups_of_topic.remove(topic);
+                    }
                 }
                 if topics.is_empty() {
                     self.offsets.remove(group);
