@@ -3,6 +3,7 @@
 //!
 //! Shard 0 only. The node counts as registered only when its own metadata state contains the registration.
 
+use chronik_core_metadata::controller::reassign::replica_count;
 use chronik_net_codec::tags;
 use chronik_wal::types::{NodeId, RaftGroupId};
 use kafka_protocol::ResponseError;
@@ -62,6 +63,10 @@ impl ControllerHost {
                  it join again. Keep this directory until `cluster health` prints healthy, because it may have the only copy of a \
                  partition"
             );
+            // It would go on serving a partition of which it is the only voter, and which a recovery has given up.
+            if replica_count(&self.state, node) > 0 {
+                return context.fail(reason);
+            }
             return self.report_join_status(context, &reason, true);
         }
         if self.is_registered(node) {
