@@ -83,6 +83,9 @@ pub struct PartitionRecovery {
     /// Whether the copy is older than an earlier recovery, and so lacks the records since then, whatever their offsets.
     #[serde(default)]
     pub predates_recovery: bool,
+    /// Whether the copy may lack older values, because compaction has replaced them by records that are lost.
+    #[serde(default)]
+    pub is_compacted: bool,
     /// Why it is blocked, or what it waits for.
     pub reason: Option<String>,
 }

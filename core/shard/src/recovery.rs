@@ -21,6 +21,11 @@ use crate::{Shard, Timer};
 /// Interval at which a chosen replica checks whether its last writes as an earlier member are durable.
 const RETRY_MS: u64 = 50;
 
+/// Returns whether a replica's topic is compacted, or was when any of its segments was written.
+fn may_be_compacted(partition: &Partition) -> bool {
+    partition.is_compacted() || partition.files.may_have_gaps()
+}
+
 impl ShardContext {
     /// Returns whether a local replica is one of the earlier members of a partition that is being recovered.
     pub(crate) fn is_earlier_member(&self, key: PartitionKey, peer: PeerId) -> bool {
@@ -61,26 +66,24 @@ impl ShardContext {
         recovery.is_some_and(|recovery| recovery.survivors.iter().any(|survivor| survivor.node == node))
     }
 
-    /// Returns the other nodes that are up and have an earlier member that can repair the copy which a recovery has
-    /// chosen. With compaction, only a survivor can, because others may have removed records in favour of lost ones.
-    pub(crate) fn surviving_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
+    /// Returns the other nodes that are up and can repair the copy which a recovery has chosen: those of the survivors, and
+    /// those of the other earlier members. A compacted copy has none of the latter, which may have values that it has replaced.
+    pub(crate) fn earlier_member_nodes(&self, group: RaftGroupId) -> (Vec<NodeId>, Vec<NodeId>) {
         let recovery = self.partition_key(group).and_then(|key| self.snapshot.recovery(key));
-        let Some(recovery) = recovery.filter(|recovery| recovery.source.is_some()) else { return Vec::new() };
-        let is_never_compacted =
-            |partition: &Partition| !partition.is_compacted() && !partition.files.may_have_gaps();
+        let Some(recovery) = recovery.filter(|recovery| recovery.source.is_some()) else {
+            return Default::default();
+        };
+        let is_never_compacted = |partition: &Partition| !may_be_compacted(partition);
         let view = self
             .partition_view(group)
             .filter(|_| self.partitions.get(&group).is_some_and(is_never_compacted));
-        let survives = |replica: &&Replica| {
-            replica.node != self.node
-                && self.nodes_up.contains(&replica.node)
-                && !self.snapshot.is_lost(**replica)
+        let node_if_up = |replica: &Replica| {
+            Some(replica.node).filter(|node| {
+                *node != self.node && self.nodes_up.contains(node) && !self.snapshot.is_lost(*replica)
+            })
         };
-        (recovery.survivors.iter())
-            .chain(view.into_iter().flat_map(|view| view.replicas.iter().chain(&recovery.given_up)))
-            .filter(survives)
-            .map(|replica| replica.node)
-            .collect()
+        let others = view.into_iter().flat_map(|view| view.replicas.iter().chain(&recovery.given_up));
+        (recovery.survivors.iter().filter_map(node_if_up).collect(), others.filter_map(node_if_up).collect())
     }
 
     /// Returns whether the local replica of a Raft group is an earlier member, which only keeps its records.
@@ -142,6 +145,7 @@ impl ShardContext {
             awaited_nodes: self.nodes_with_older_records(group),
             has_earlier_files: false,
             is_unrepairable_choice: false,
+            is_compacted: may_be_compacted(partition),
             voters: voters.copied().map(PeerId).collect(),
             leads: self.leader_term(group).is_ok() && driver.is_quorum(group, is_counted) && !may_need_node,
         })

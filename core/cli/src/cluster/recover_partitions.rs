@@ -245,6 +245,10 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
         }
         _ => lost,
     };
+    let lost = match result.is_compacted {
+        true => format!("{lost}; also ALL OLDER VALUES of their keys, which compaction may have removed"),
+        false => lost,
+    };
     let lost = match result.action == RecoveryAction::KeepCopy && result.predates_recovery {
         true => format!("ALL RECORDS SINCE THE EARLIER RECOVERY, and {lost}"),
         false => lost,

@@ -341,6 +341,7 @@ fn decide(
         may_have_objects: false,
         may_lack_oldest: false,
         predates_recovery: false,
+        is_compacted: false,
         reason: None,
     };
     let selection = match select(evidence) {
@@ -375,7 +376,7 @@ fn decide(
         }
         Selection::Copy(node, report) => {
             (result.start_offset, result.end_offset) = (report.start_offset.0, report.end_offset.0);
-            result.committed_offset = report.committed_offset.0;
+            (result.committed_offset, result.is_compacted) = (report.committed_offset.0, report.is_compacted);
             result.may_lack_oldest = !report.awaited_nodes.is_empty();
             (RecoveryAction::KeepCopy, Some((node, report.peer)))
         }

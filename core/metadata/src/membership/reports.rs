@@ -39,6 +39,9 @@ pub struct ReplicaReport {
     /// Whether a recovery has chosen it, a segment of it cannot be repaired, and another copy survives.
     #[serde(default)]
     pub is_unrepairable_choice: bool,
+    /// Whether it may have been compacted, here or on the replica that it was copied from.
+    #[serde(default)]
+    pub is_compacted: bool,
 }
 
 /// What a node has of a partition.

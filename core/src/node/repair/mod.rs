@@ -330,25 +330,27 @@ impl<'a> Repair<'a> {
         let snapshot = self.checked_snapshot(identity, state)?;
         for topic in snapshot.topics.values() {
             for (partition, index) in topic.partitions.iter().zip(0..) {
-                let Some(local_replica) = partition.replica_on(identity.node) else { continue };
+                let assigned = partition.replica_on(identity.node).map(|replica| replica.peer);
+                let Some(peer) = assigned.or_else(|| snapshot.surviving_peer(PartitionKey(topic.id, index)))
+                else {
+                    continue;
+                };
                 let (partition_id, shard) = (
                     partition_identity(topic, index, partition.group),
                     shard_of(partition.group, identity.shards),
                 );
-                if let Some(prefix) =
-                    self.partition_prefix(shard, topic, &partition_id, local_replica.peer)?
-                {
+                if let Some(prefix) = self.partition_prefix(shard, topic, &partition_id, peer)? {
                     // Nothing has been copied from the replica that a recovery has chosen, and its earlier votes are void. While
                     // another copy survives, a second recovery loses less than a repair.
                     let recovery = snapshot.awaited_recovery(PartitionKey(topic.id, index));
                     let is_chosen = recovery.is_some_and(|recovery| {
-                        recovery.peer == local_replica.peer && !recovery.has_survivor_besides(identity.node)
+                        recovery.peer == peer && !recovery.has_survivor_besides(identity.node)
                     });
                     self.report_if_corrupt(
                         shard,
                         partition_id,
                         prefix,
-                        partition.replicas.len() > 1 && !is_chosen,
+                        (partition.replicas.len() > 1 || assigned.is_none()) && !is_chosen,
                     );
                 }
             }

@@ -70,6 +70,55 @@ fn a_replica_that_was_given_up_repairs_a_copy_whose_oldest_records_have_been_del
     assert_eq!(cluster.readable("t"), 4);
 }
 
+#[test]
+fn a_replica_that_was_given_up_supplies_no_batch_that_it_has_compacted() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("given-up-and-compacted");
+    ["reading a segment failed", "cannot be repaired"]
+        .into_iter()
+        .for_each(|error| cluster.allow_in_log(error));
+    cluster.create_on_nodes("t", &[&[1, 4, 5]], &SMALL_SEGMENTS);
+    let path = cluster.directory().join("records.txt");
+    let produce = |cluster: &Cluster, keys: &[&str]| {
+        let records = keys.iter().map(|key| format!("{key}:{}\n", "x".repeat(600_000 / keys.len())));
+        fs::write(&path, String::from_iter(records)).unwrap();
+        cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
+    };
+    [&["a", "b", "c", "d"][..], &["e"], &["f"], &["g"]].into_iter().for_each(|keys| produce(&cluster, keys));
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
+        cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 6)).exists()
+    });
+    cluster.stop(1);
+    cluster
+        .run_command("topic alter t --config cleanup.policy=compact --config min.cleanable.dirty.ratio=0.01");
+    ["a", "h", "i", "j"].into_iter().for_each(|key| produce(&cluster, &[key]));
+    cluster.wait("the first record is compacted away", FORMATION_TIMEOUT, |cluster| {
+        let first_segment = |node| fs::read(oldest_segment(cluster, node)).unwrap_or_default();
+        [4, 5].into_iter().all(|node| {
+            first_segment(node)
+                .get(..100_000)
+                .is_some_and(|start| !start.windows(2).any(|key| key == b"\x02a"))
+        })
+    });
+    cluster.run_command("topic alter t --config cleanup.policy=delete");
+    [4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
+    let file = fs::File::options().write(true).open(oldest_segment(&cluster, 1)).unwrap();
+    file.write_all_at(b"y", 1_000).unwrap();
+    cluster.restart(1);
+    cluster.wait("the partition continues on the corrupt copy", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    [4, 5].into_iter().for_each(|node| _ = cluster.restart(node));
+    // The restart clears the failures of earlier attempts.
+    cluster.stop(1);
+    cluster.restart(1);
+    wait_for_problem(&mut cluster, "cannot be repaired");
+    assert_eq!(fs::read(oldest_segment(&cluster, 1)).unwrap()[1_000], b'y');
+}
+
 fn return_given_up_replicas(is_compacted: bool) {
     let _machine = lock::machine_shared();
     let mut cluster = start("given-up-source");
@@ -113,7 +162,9 @@ fn return_given_up_replicas(is_compacted: bool) {
     cluster.stop(1);
     cluster.wait("the partition continues on a returned replica", FORMATION_TIMEOUT, |cluster| {
         let (_, output) = cluster.try_command("cluster recover-partitions --topic t --accept-loss");
-        output.contains("recovered 1") && output.contains("ALL RECORDS SINCE THE EARLIER RECOVERY")
+        ["recovered 1", "ALL RECORDS SINCE THE EARLIER RECOVERY", "ALL OLDER VALUES"]
+            .iter()
+            .all(|part| output.contains(part))
     });
     assert_eq!(cluster.readable("t"), 6);
 }
@@ -522,6 +573,55 @@ fn a_replica_that_was_given_up_and_returns_corrupt_is_left_to_the_operator() {
         .wait("its files are set aside", FORMATION_TIMEOUT, |cluster| !oldest_segment(cluster, 4).exists());
     let mut entries = fs::read_dir(cluster.data_dir(4).join("data")).unwrap().flatten();
     assert!(entries.any(|entry| entry.path().join(format!("{:020}.log", 0)).exists()));
+}
+
+#[test]
+fn a_replica_that_was_given_up_can_be_repaired_for_a_second_recovery() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_slow_refill("returned-and-repaired", &[1, 4, 5]);
+    cluster.restart(4);
+    cluster.wait("node 4 knows of the refill", FORMATION_TIMEOUT, |cluster| {
+        cluster.view(4).is_some_and(|view| !view.topics["t"][&0].replicas.contains(&4))
+    });
+    cluster.stop(4);
+    cluster.kill(1);
+    fs::remove_file(oldest_segment(&cluster, 4)).unwrap();
+    repair_log(&cluster, 4);
+    cluster.restart(4);
+    cluster.wait("the repaired copy would be chosen", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster recover-partitions --dead-nodes 1 --dry-run").1.contains("offsets 1..5")
+    });
+}
+
+#[test]
+fn a_node_that_was_given_up_and_removed_while_paused_exits_and_keeps_its_files() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("removed-while-paused");
+    cluster.allow_in_log("was removed from the cluster");
+    fill_segments(&mut cluster, &[5]);
+    cluster.pause(5);
+    cluster.wait("the partition starts empty", FORMATION_TIMEOUT, |cluster| {
+        let arguments =
+            ["cluster", "recover-partitions", "--dead-nodes", "5", "--accept-loss", "--bootstrap"];
+        let output = Command::new(server_binary()).args(arguments).arg(cluster.address(1)).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("recovered 1")
+    });
+    let arguments = ["cluster", "remove", "5", "--bootstrap"];
+    eventually("the node is removed", FORMATION_TIMEOUT, || {
+        Command::new(server_binary())
+            .args(arguments)
+            .arg(cluster.address(1))
+            .output()
+            .unwrap()
+            .status
+            .success()
+    });
+    cluster.resume(5);
+    eventually("it accepts no client", FORMATION_TIMEOUT, || {
+        std::net::TcpStream::connect(cluster.address(5)).is_err()
+    });
+    assert!(cluster.log(5).contains("was removed from the cluster") && oldest_segment(&cluster, 5).exists());
+    cluster.kill(5);
 }
 
 #[test]

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chronik_net_codec::peer_protocol::SELF_REPAIR_FROM;
+use chronik_wal::batch::peek;
 use chronik_wal::entry::EntryKind;
 use chronik_wal::partition::{FileDone, FilesError, READ_BYTES_MAX, SegmentBounds, SegmentRebuild};
 use chronik_wal::planted::{Bug, is_planted};
@@ -79,6 +80,9 @@ struct Chunk {
     id: u64,
     source: NodeId,
     from: RaftIndex,
+    /// Whether the source may be a replica that a recovery has given up. If it has compacted a batch, it may have done so
+    /// in favour of records that were lost.
+    has_other_history: bool,
     /// `None` once a job is writing the chunk.
     deadline_ms: Option<u64>,
 }
@@ -287,7 +291,9 @@ impl Storage {
         let exists = |peer: PeerId| voters.contains(&peer.0) || context.has_acknowledged_entries(group, peer);
         let sources = partition.members.iter().filter(|member| exists(member.peer));
         let reachable = sources.filter_map(|member| context.reachable_node(group, member.peer));
-        let others = reachable.chain(context.surviving_nodes(group)).filter(|node| {
+        let (survivors, given_up) = context.earlier_member_nodes(group);
+        let same_history = Vec::from_iter(reachable.chain(survivors));
+        let others = same_history.iter().copied().chain(given_up).filter(|node| {
             !context.has_protocol_version_below(*node, SELF_REPAIR_FROM)
                 && !context.health.silent_nodes.contains(node)
         });
@@ -302,8 +308,9 @@ impl Storage {
             return segment.postpone(now_ms);
         };
         segment.tried_sources.insert(source);
-        self.repairs.chunk =
-            Some(Chunk { key, id, source, from, deadline_ms: Some(now_ms + RESPONSE_TIMEOUT_MS) });
+        let has_other_history = source != context.node && !same_history.contains(&source);
+        let deadline_ms = Some(now_ms + RESPONSE_TIMEOUT_MS);
+        self.repairs.chunk = Some(Chunk { key, id, source, from, has_other_history, deadline_ms });
         let compacted_to = if source == context.node { KafkaOffset(0) } else { compacted_to };
         send_repair_message(context, source, group, &RepairMessage::Request { id, from, compacted_to });
     }
@@ -349,8 +356,15 @@ impl Storage {
                     context.on_repair_declined(group);
                 }
             }
-            Some(RepairMessage::Response { id, batches }) => {
+            Some(RepairMessage::Response { id, mut batches }) => {
                 let Some(chunk) = self.repairs.take_for_response(group, id, node) else { return };
+                let lacks_records =
+                    |batch: &Bytes| peek(batch).is_ok_and(|one| one.record_count <= one.last_offset_delta);
+                if let Some(first) =
+                    batches.iter().position(|batch| chunk.has_other_history && lacks_records(batch))
+                {
+                    batches.truncate(first);
+                }
                 if let Some(rebuild) =
                     self.repairs.segments.get_mut(&chunk.key).and_then(|segment| segment.rebuild.take())
                 {

@@ -129,6 +129,7 @@ fn an_unclean_election_reports_what_the_controller_has_decided() {
         may_lack_oldest: false,
         committed_offset: 0,
         predates_recovery: false,
+        is_compacted: false,
         nodes_with_earlier_files: Vec::new(),
         reason: reason.map(str::to_owned),
     };
