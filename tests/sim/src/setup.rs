@@ -85,6 +85,8 @@ pub struct RunPlan {
     pub joining_nodes: usize,
     /// Whether the run is in the large mode, which has its own clients.
     pub is_large: bool,
+    /// Whether its operator does nothing but move partitions off a paused node, and cancel that at the last moment.
+    pub has_late_cancels: bool,
     /// Number of client operations before the faults stop.
     pub operations: u64,
     /// Maximum number of crashes.
@@ -183,6 +185,7 @@ impl RunPlan {
             nodes: 1,
             joining_nodes: 0,
             is_large: false,
+            has_late_cancels: false,
             operations: 700,
             crashes: 6,
             power_cuts: true,

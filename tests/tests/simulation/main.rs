@@ -98,6 +98,11 @@ fn fresh_seeds_of_large_clusters() {
     run_fresh_seeds(CLUSTER_STEPS, RunPlan::large);
 }
 
+#[test]
+fn fresh_seeds_of_late_cancels() {
+    run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::late_cancels);
+}
+
 /// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an
 /// older copy of its disk.
 #[test]

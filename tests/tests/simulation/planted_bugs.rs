@@ -431,12 +431,13 @@ fn planted_bugs_of_large_clusters_are_found() {
         (InternalBug::PeerIdInherited, 167),
         (InternalBug::CancelledCopyCounts, 150),
         (InternalBug::EarlyTakeover, 1),
-        (InternalBug::LogStartsNotCompared, 2),
-        (InternalBug::PauseIgnored, 153),
-        (InternalBug::CompletionUnconfirmed, 500_144),
+        (InternalBug::LogStartsNotCompared, 8),
+        (InternalBug::PauseIgnored, 164),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
+    let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);
+    assert_planted_bug_is_detected(bug, 0, RunPlan::late_cancels);
 }
 
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.

@@ -56,7 +56,7 @@ impl World {
     }
 
     /// Returns the driver that hosts the Raft group's replica on a node.
-    fn driver_hosting(&self, node: usize, group: RaftGroupId) -> Option<&Driver> {
+    pub(crate) fn driver_hosting(&self, node: usize, group: RaftGroupId) -> Option<&Driver> {
         let shards = self.nodes.get(node)?.shards.iter().map(|host| host.shard.driver());
         shards.into_iter().find(|driver| driver.contains(group))
     }

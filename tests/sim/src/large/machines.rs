@@ -204,7 +204,7 @@ impl World {
     }
 
     /// Pauses a node until the round ends, and prolongs the round until the operator can give the node up.
-    fn freeze(&mut self, node: usize) -> bool {
+    pub(super) fn freeze(&mut self, node: usize) -> bool {
         let now_us = self.now_us();
         let Stage::Work(until_us) = &mut self.large.stage else { return false };
         if self.large.frozen.is_some() || !self.nodes[node].is_up() || self.nodes[node].is_paused {

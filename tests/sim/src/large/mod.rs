@@ -136,6 +136,12 @@ impl RunPlan {
             ..Self::fixed_cluster(seed, nodes)
         }
     }
+
+    /// Returns a plan of the large mode in which a replaced leader resumes to find its own members assigned again.
+    #[must_use]
+    pub fn late_cancels(seed: u64) -> Self {
+        Self { has_late_cancels: true, network_partitions: false, ..Self::large(seed) }
+    }
 }
 
 /// Returns each partition with its topic and index.
@@ -167,7 +173,9 @@ impl World {
         match &self.large.stage {
             Stage::Work(until_us) if now_us < *until_us => {
                 (0..2).for_each(|_| self.produce_to_random_partition());
-                if self.rng.random_bool(0.1) {
+                if self.plan.has_late_cancels {
+                    self.move_and_cancel(&snapshot);
+                } else if self.rng.random_bool(0.1) {
                     self.operator_step(&snapshot);
                 }
             }
@@ -205,10 +213,11 @@ impl World {
         self.large.affected.clear();
         self.large.machines.iter_mut().for_each(|machine| machine.has_returned = false);
         self.large.rounds += 1;
-        self.active_faults.allow_crashes(3);
+        self.active_faults.allow_crashes(if self.plan.has_late_cancels { 0 } else { 3 });
         let until_us = self.now_us() + self.rng.random_range(1_500_000..6_000_000);
         self.enter(Stage::Work(until_us));
         match theme {
+            _ if self.plan.has_late_cancels => Ok(()),
             LostSegments | FlippedBit => self.corrupt_replicas(snapshot),
             LateDisks | LostDisks { .. } => Ok(()),
         }

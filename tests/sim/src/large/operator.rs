@@ -33,6 +33,9 @@ const TIMEOUT_MS: u32 = 1_000;
 /// Time after a round by which all nodes are up again, so that a partition without a leader will stay so.
 const PATIENCE_US: u64 = 10_000_000;
 
+/// Time for which a leader is paused while its partitions are moved. The round lasts longer.
+const RESUME_AFTER_US: u64 = 3_500_000;
+
 impl World {
     fn send_to_controller(&mut self, request: ControllerRequest) {
         if let Some(target) = self.random_metadata_target() {
@@ -77,6 +80,57 @@ impl World {
                 self.recover_partitions(snapshot, self.large.theme == Theme::LostDisks { is_unclean: true })
             }
             _ => {}
+        }
+    }
+
+    /// Freezes the leader of an idle partition, and cuts its links to all nodes but the active controller. When it resumes, it
+    /// gets the new metadata, but hears nothing of its successor.
+    fn isolate_idle_leader(&mut self, snapshot: &Snapshot) {
+        let Some(controller) = self.observer.leader(RaftGroupId::METADATA).map(|leader| leader.node) else {
+            return;
+        };
+        let idle = partitions(snapshot).into_iter().find(|(.., view)| {
+            let driver = view.leader.and_then(|one| self.driver_hosting(node_number(one.node), view.group));
+            driver.is_some_and(|driver| driver.is_quiescent(view.group))
+                && view.replicas.len() > 2
+                && view.replica_on(node_id(controller)).is_none()
+        });
+        let Some(node) = idle.and_then(|(.., view)| view.leader).map(|leader| node_number(leader.node))
+        else {
+            return;
+        };
+        if self.freeze(node) {
+            for other in (0..self.plan.nodes).filter(|other| ![node, controller].contains(other)) {
+                self.cut_direction(node, other);
+                self.cut_direction(other, node);
+            }
+        }
+    }
+
+    /// Moves each partition of the frozen node to other nodes, and cancels that once the old replicas have left the Raft group.
+    pub(super) fn move_and_cancel(&mut self, snapshot: &Snapshot) {
+        let Some((node, since_us)) = self.large.frozen else { return self.isolate_idle_leader(snapshot) };
+        if self.now_us() > since_us + RESUME_AFTER_US {
+            return self.resume(node);
+        }
+        let frozen = node_id(node);
+        for (topic, index, view) in partitions(snapshot) {
+            let (Some(replica), Some(leader)) = (view.replica_on(frozen), view.leader) else { continue };
+            let driver = self.driver_hosting(node_number(leader.node), view.group);
+            let has_left =
+                driver.and_then(|driver| driver.configuration(view.group)).is_some_and(|members| {
+                    view.removing.iter().all(|removed| !members.voters.contains(&removed.peer.0))
+                });
+            if has_left && view.removing.contains(&replica) {
+                self.count("reassignments cancelled");
+                self.reassign(topic, index, None);
+            } else if !view.is_reassigning() && leader.node != frozen && self.rng.random_bool(0.3) {
+                let mut nodes =
+                    Vec::from_iter(snapshot.brokers.keys().rev().copied().filter(|node| *node != frozen));
+                nodes.sort_by_key(|node| view.replica_on(*node).is_some());
+                nodes.truncate(view.replicas.len());
+                self.reassign(topic, index, Some(nodes));
+            }
         }
     }
 
