@@ -25,7 +25,7 @@ pub(crate) mod relay;
 mod wire;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -194,6 +194,8 @@ pub struct Peers {
     addresses: RefCell<Addresses>,
     /// The time at which an established connection last went down, by node.
     disconnected_at_ms: RefCell<BTreeMap<NodeId, u64>>,
+    /// The nodes that have refused this node's data directory, and have not accepted it since.
+    refusing_nodes: RefCell<BTreeSet<NodeId>>,
     /// The metadata snapshot from which the connections and members were derived.
     applied_snapshot: RefCell<Option<Arc<Snapshot>>>,
     stats: Cell<PeerStats>,
@@ -222,6 +224,7 @@ impl Peers {
             mailboxes: RefCell::default(),
             addresses: RefCell::default(),
             disconnected_at_ms: RefCell::default(),
+            refusing_nodes: RefCell::default(),
             applied_snapshot: RefCell::default(),
             stats: Cell::default(),
             serve: OnceCell::new(),
@@ -398,6 +401,23 @@ impl Peers {
         }
     }
 
+    /// Returns whether a connection's event shows that this node was removed from the cluster, or replaced in it.
+    fn proves_removal(&self, node: NodeId, event: &LinkEvent) -> bool {
+        let mut refusing_nodes = self.refusing_nodes.borrow_mut();
+        match event {
+            LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } => match rejection.code {
+                RejectionCode::Removed => return true,
+                RejectionCode::Directory | RejectionCode::Stranger => _ = refusing_nodes.insert(node),
+                _ => {}
+            },
+            LinkEvent::Up(_) => _ = refusing_nodes.remove(&node),
+            _ => {}
+        }
+        (self.network.as_ref().zip(self.applied_snapshot.borrow().as_ref())).is_some_and(
+            |(network, snapshot)| members::is_replaced(snapshot, network.incarnation, &refusing_nodes),
+        )
+    }
+
     fn start_connection(&self, network: &PeerNetwork, node: NodeId, address: &str) -> Link {
         let (peers, reported) = (self.weak_self.clone(), Cell::new(ReportedState::Down));
         let on_event = move |event| {
@@ -408,7 +428,7 @@ impl Peers {
                     peers.disconnected_at_ms.borrow_mut().insert(node, clock::monotonic_ms());
                 }
             }
-            if is_removal_notice(&event) && peers.shard == ShardId(0) {
+            if peers.shard == ShardId(0) && peers.proves_removal(node, &event) {
                 peers.router.send(peers.shard, Message::Event(Event::Expelled { by: node }));
             }
             if let LinkEvent::Up(peer) = &event {
@@ -521,12 +541,6 @@ impl Peers {
             tracing::warn!(node = from.node, kind, %error, "dropped a malformed frame from another node; further ones are counted but not logged");
         }
     }
-}
-
-/// Returns whether the other node reports that this node was removed from the cluster.
-fn is_removal_notice(event: &LinkEvent) -> bool {
-    let LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } = event else { return false };
-    rejection.code == RejectionCode::Removed
 }
 
 /// Receives the frames of incoming peer connections.

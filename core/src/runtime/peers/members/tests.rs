@@ -124,3 +124,12 @@ fn members_are_outdated_until_this_incarnation_is_registered() {
     assert!(members(&configured(), &registered, Uuid::from_u128(5)).is_outdated);
     assert!(!members(&configured(), &registered, Uuid::nil()).is_outdated);
 }
+
+#[test]
+fn only_a_registered_process_that_a_majority_refuses_has_been_replaced() {
+    let five = snapshot(Some("c"), &[1, 2, 3, 4, 5].map(|node| (node, None)));
+    let refused_by = |nodes: &[i32]| nodes.iter().copied().map(NodeId).collect();
+    assert!(is_replaced(&five, Uuid::nil(), &refused_by(&[2, 3, 4])));
+    assert!(!is_replaced(&five, Uuid::nil(), &refused_by(&[2, 3, 9])));
+    assert!(!is_replaced(&five, Uuid::from_u128(5), &refused_by(&[2, 3, 4, 5])), "it is still joining");
+}
