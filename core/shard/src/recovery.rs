@@ -22,7 +22,7 @@ use crate::{Shard, Timer};
 const RETRY_MS: u64 = 50;
 
 /// Returns whether a replica's topic is compacted, or was when any of its segments was written.
-fn may_be_compacted(partition: &Partition) -> bool {
+pub(crate) fn may_be_compacted(partition: &Partition) -> bool {
     partition.is_compacted() || partition.files.may_have_gaps()
 }
 
@@ -68,10 +68,10 @@ impl ShardContext {
 
     /// Returns the other nodes that are up and can repair the copy which a recovery has chosen: those of the survivors, and
     /// those of the other earlier members. A compacted copy has none of the latter, which may have values that it has replaced.
-    pub(crate) fn earlier_member_nodes(&self, group: RaftGroupId) -> (Vec<NodeId>, Vec<NodeId>) {
+    pub(crate) fn earlier_member_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
         let recovery = self.partition_key(group).and_then(|key| self.snapshot.recovery(key));
         let Some(recovery) = recovery.filter(|recovery| recovery.source.is_some()) else {
-            return Default::default();
+            return Vec::new();
         };
         let is_never_compacted = |partition: &Partition| !may_be_compacted(partition);
         let view = self
@@ -83,7 +83,7 @@ impl ShardContext {
             })
         };
         let others = view.into_iter().flat_map(|view| view.replicas.iter().chain(&recovery.given_up));
-        (recovery.survivors.iter().filter_map(node_if_up).collect(), others.filter_map(node_if_up).collect())
+        recovery.survivors.iter().chain(others).filter_map(node_if_up).collect()
     }
 
     /// Returns whether the local replica of a Raft group is an earlier member, which only keeps its records.
@@ -192,11 +192,13 @@ impl Shard {
         for (key, recovery) in snapshot.recoveries() {
             let Some(view) = snapshot.partition(&key.0, key.1) else { continue };
             let group = view.group;
-            // Without a leader, even a corrupt copy may be the best one.
+            // Without a leader, even a corrupt copy may be the best one, so it stays until other partitions wait for the WAL.
             let has_leader = view.leader.is_some_and(|leader| {
                 self.context.nodes_up.contains(&leader.node) && view.in_sync.contains(&leader.node)
             });
-            if has_leader && view.replica_on(self.context.node).is_none() {
+            let blocks_wal = self.context.corrupt.get(&group).is_some_and(|corrupt| corrupt.must_retain_wal)
+                && self.context.wal.exceeds_size_limit();
+            if (has_leader || blocks_wal) && view.replica_on(self.context.node).is_none() {
                 self.abandon_if_corrupt(group);
             }
             let context = &mut self.context;

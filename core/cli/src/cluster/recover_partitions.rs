@@ -277,6 +277,10 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
                 .to_owned(),
         );
         warnings.push(
+            "if a topic has ever been compacted, the keys of lost records may also lack their older values"
+                .to_owned(),
+        );
+        warnings.push(
             "switch off the nodes that are given up: one that runs, but is cut off, may still accept records"
                 .to_owned(),
         );

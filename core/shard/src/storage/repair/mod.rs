@@ -29,6 +29,7 @@ use super::Storage;
 use super::integrity_job::{IntegrityJob, Work};
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
+use crate::recovery::may_be_compacted;
 use crate::{Job, JobId, JobOwner};
 
 /// Time after which another source is asked.
@@ -80,9 +81,9 @@ struct Chunk {
     id: u64,
     source: NodeId,
     from: RaftIndex,
-    /// Whether the source may be a replica that a recovery has given up. If it has compacted a batch, it may have done so
-    /// in favour of records that were lost.
-    has_other_history: bool,
+    /// Whether the source is an earlier member, and the local replica was never compacted. If that source has a compacted
+    /// batch, records that were lost may have replaced the missing ones.
+    needs_whole_batches: bool,
     /// `None` once a job is writing the chunk.
     deadline_ms: Option<u64>,
 }
@@ -291,9 +292,8 @@ impl Storage {
         let exists = |peer: PeerId| voters.contains(&peer.0) || context.has_acknowledged_entries(group, peer);
         let sources = partition.members.iter().filter(|member| exists(member.peer));
         let reachable = sources.filter_map(|member| context.reachable_node(group, member.peer));
-        let (survivors, given_up) = context.earlier_member_nodes(group);
-        let same_history = Vec::from_iter(reachable.chain(survivors));
-        let others = same_history.iter().copied().chain(given_up).filter(|node| {
+        let members = Vec::from_iter(reachable);
+        let others = members.iter().copied().chain(context.earlier_member_nodes(group)).filter(|node| {
             !context.has_protocol_version_below(*node, SELF_REPAIR_FROM)
                 && !context.health.silent_nodes.contains(node)
         });
@@ -308,9 +308,10 @@ impl Storage {
             return segment.postpone(now_ms);
         };
         segment.tried_sources.insert(source);
-        let has_other_history = source != context.node && !same_history.contains(&source);
+        let needs_whole_batches =
+            source != context.node && !members.contains(&source) && !may_be_compacted(partition);
         let deadline_ms = Some(now_ms + RESPONSE_TIMEOUT_MS);
-        self.repairs.chunk = Some(Chunk { key, id, source, from, has_other_history, deadline_ms });
+        self.repairs.chunk = Some(Chunk { key, id, source, from, needs_whole_batches, deadline_ms });
         let compacted_to = if source == context.node { KafkaOffset(0) } else { compacted_to };
         send_repair_message(context, source, group, &RepairMessage::Request { id, from, compacted_to });
     }
@@ -361,7 +362,7 @@ impl Storage {
                 let lacks_records =
                     |batch: &Bytes| peek(batch).is_ok_and(|one| one.record_count <= one.last_offset_delta);
                 if let Some(first) =
-                    batches.iter().position(|batch| chunk.has_other_history && lacks_records(batch))
+                    batches.iter().position(|batch| chunk.needs_whole_batches && lacks_records(batch))
                 {
                     batches.truncate(first);
                 }
