@@ -88,7 +88,7 @@ pub enum Event {
     },
     /// News from another shard about the fitness of nodes to lead.
     Fitness(crate::fitness::HealthUpdate),
-    /// Another node reports that this node was removed from the cluster (shard 0 only).
+    /// Another node reports that this node was removed from the cluster or replaced (shard 0 only).
     Expelled {
         /// The reporting node.
         by: NodeId,

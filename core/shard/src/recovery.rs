@@ -66,8 +66,8 @@ impl ShardContext {
         recovery.is_some_and(|recovery| recovery.survivors.iter().any(|survivor| survivor.node == node))
     }
 
-    /// Returns the other nodes that are up and can repair the copy which a recovery has chosen: those of the survivors, and
-    /// those of the other earlier members. A compacted copy has none of the latter, which may have values that it has replaced.
+    /// Returns the other live nodes that can repair the copy which a recovery has chosen: the survivors and, if that copy was
+    /// never compacted, the other earlier members. Those may have values that compaction has removed from it.
     pub(crate) fn earlier_member_nodes(&self, group: RaftGroupId) -> Vec<NodeId> {
         let recovery = self.partition_key(group).and_then(|key| self.snapshot.recovery(key));
         let Some(recovery) = recovery.filter(|recovery| recovery.source.is_some()) else {
@@ -192,12 +192,12 @@ impl Shard {
         for (key, recovery) in snapshot.recoveries() {
             let Some(view) = snapshot.partition(&key.0, key.1) else { continue };
             let group = view.group;
-            // Without a leader, even a corrupt copy may be the best one, so it stays until other partitions wait for the WAL.
+            // Without a leader, even a corrupt copy may be the best one, so it stays until other partitions have to wait.
             let has_leader = view.leader.is_some_and(|leader| {
                 self.context.nodes_up.contains(&leader.node) && view.in_sync.contains(&leader.node)
             });
             let blocks_wal = self.context.corrupt.get(&group).is_some_and(|corrupt| corrupt.must_retain_wal)
-                && self.context.wal.exceeds_size_limit();
+                && (self.waits_for_capacity() || self.context.wal.exceeds_size_limit());
             if (has_leader || blocks_wal) && view.replica_on(self.context.node).is_none() {
                 self.abandon_if_corrupt(group);
             }

@@ -253,7 +253,12 @@ fn selected<'a>(state: &'a MetadataState, request: &RecoveryRequest) -> Vec<Sele
     let is_selected = |one: &Selected<'_>| {
         let is_named =
             [None, Some(one.key.1)].iter().any(|index| named.contains(&(&*one.topic.name, *index)));
-        let has_dead_node = one.partition.replicas.iter().any(|replica| dead_nodes.contains(&replica.node.0));
+        let is_dead = |replica: &Replica| dead_nodes.contains(&replica.node.0);
+        // An empty directory also waits for a partition of which its node has only a copy that a recovery keeps.
+        let has_dead_node = one.partition.replicas.iter().any(is_dead)
+            || state
+                .recovery(one.key)
+                .is_some_and(|one| one.survivors.iter().chain(&one.given_up).any(is_dead));
         (named.is_empty() || is_named) && (dead_nodes.is_empty() || has_dead_node)
     };
     state.topics().values().flat_map(of_topic).filter(is_selected).collect()

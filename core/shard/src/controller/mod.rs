@@ -132,7 +132,7 @@ pub struct ControllerHost {
     /// Present until this node has a replica of the metadata Raft group.
     pub(super) bootstrap: Option<Bootstrap>,
     pub(super) formation_delay: formation::FormationDelay,
-    /// The node that reported that this node was removed from the cluster. Never reset, because the report is
+    /// The node that reported that this node was removed or replaced. Never reset, because the report is
     /// based on committed metadata.
     pub(super) removal_reported_by: Option<NodeId>,
     /// A human-readable reason that this node is not yet, or no longer, a member of a cluster.

@@ -59,12 +59,13 @@ impl ControllerHost {
         };
         if let Some(reporter_suffix) = reporter_suffix {
             let reason = format!(
-                "node {node} was removed from the cluster{reporter_suffix}: stop it, or start it on an empty data directory to let \
-                 it join again. Keep this directory until `cluster health` prints healthy, because it may have the only copy of a \
-                 partition"
+                "node {node} was removed from the cluster or replaced{reporter_suffix}: stop it. Unless another node has its id, it \
+                 can join again on an empty data directory. Keep this directory until `cluster health` prints healthy, because it \
+                 may have the only copy of a partition"
             );
-            // It would go on serving a partition of which it is the only voter, and which a recovery has given up.
-            if replica_count(&self.state, node) > 0 {
+            // It would go on serving a partition of which it is the only voter, and which a recovery has given up. Until
+            // other nodes reject it, the metadata quorum may need its vote.
+            if self.removal_reported_by.is_some() && replica_count(&self.state, node) > 0 {
                 return context.fail(reason);
             }
             return self.report_join_status(context, &reason, true);

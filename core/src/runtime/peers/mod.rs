@@ -401,8 +401,8 @@ impl Peers {
         }
     }
 
-    /// Returns whether a connection's event shows that this node was removed from the cluster, or replaced in it.
-    fn proves_removal(&self, node: NodeId, event: &LinkEvent) -> bool {
+    /// Records a connection's event, and returns whether this node was removed from the cluster or replaced.
+    fn record_refusal(&self, node: NodeId, event: &LinkEvent) -> bool {
         let mut refusing_nodes = self.refusing_nodes.borrow_mut();
         match event {
             LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } => match rejection.code {
@@ -428,7 +428,7 @@ impl Peers {
                     peers.disconnected_at_ms.borrow_mut().insert(node, clock::monotonic_ms());
                 }
             }
-            if peers.shard == ShardId(0) && peers.proves_removal(node, &event) {
+            if peers.shard == ShardId(0) && peers.record_refusal(node, &event) {
                 peers.router.send(peers.shard, Message::Event(Event::Expelled { by: node }));
             }
             if let LinkEvent::Up(peer) = &event {
