@@ -107,7 +107,11 @@ impl ShardContext {
             return Vec::new();
         };
         let is_other_member = |one: &&Replica| {
-            (raft.voters.contains(&one.peer.0) || raft.learners.contains(&one.peer.0))
+            // The successor of a replica that was given up may belong to a disk that is gone, and then never gets a record.
+            let is_empty_successor =
+                partition.members.iter().any(|old| old.node == one.node && old.peer < one.peer)
+                    && !self.has_acknowledged_entries(group, one.peer);
+            (raft.voters.contains(&one.peer.0) || raft.learners.contains(&one.peer.0) && !is_empty_successor)
                 && one.node != self.node
                 && !partition.gone.contains(&one.peer)
         };

@@ -146,7 +146,7 @@ impl Repairs {
 
 impl ShardContext {
     /// Returns whether a member has acknowledged an entry to this leader.
-    fn has_acknowledged_entries(&self, group: RaftGroupId, peer: PeerId) -> bool {
+    pub(crate) fn has_acknowledged_entries(&self, group: RaftGroupId, peer: PeerId) -> bool {
         self.driver.progress(group).iter().any(|member| member.peer == peer && member.matched > RaftIndex(0))
     }
 
