@@ -86,6 +86,9 @@ pub struct PartitionRecovery {
     /// Whether the copy may lack older values, because compaction has replaced them by records that are lost.
     #[serde(default)]
     pub is_compacted: bool,
+    /// The nodes of the other survivors, which may have those values. Their files are kept, but not used.
+    #[serde(default)]
+    pub nodes_with_older_values: Vec<i32>,
     /// Why it is blocked, or what it waits for.
     pub reason: Option<String>,
 }

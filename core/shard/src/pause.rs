@@ -113,7 +113,8 @@ impl Shard {
                     continue;
                 };
                 // The target changes with the term, because other replicas may have been paused too.
-                let candidates = self.replication.eligible_transferees(context, group);
+                let mut candidates = self.replication.eligible_transferees(context, group);
+                candidates.retain(|(node, _)| !context.health.of(*node).is_starting);
                 let target = candidates.get(term.0 as usize % candidates.len().max(1)).map(|(node, _)| *node);
                 self.replication.transfer_from_corrupt(context, group, |node| Some(node) == target);
             }

@@ -4,7 +4,7 @@
 //! Invariants:
 //! - Once the metadata has the recovery, the earlier replicas exchange no message and serve no client.
 //! - They keep their files until the recovered replica leads and is verified, because another of them may have to be
-//!   chosen, or to repair it. The intact ones keep them until it has also been copied.
+//!   chosen, or to repair it. The intact ones keep them until it has also been copied, and permanently if it may be compacted.
 
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
@@ -77,6 +77,11 @@ impl ShardContext {
         let view = self
             .partition_view(group)
             .filter(|_| self.partitions.get(&group).is_some_and(is_never_compacted));
+        // A copy that was given up has another history, and would take the chosen copy's entries for batches that are compacted away.
+        let is_given_up = |peer| recovery.given_up.iter().any(|one| one.peer == peer);
+        if view.is_none() && self.driver.state(group).is_some_and(|state| is_given_up(state.peer)) {
+            return Vec::new();
+        }
         let node_if_up = |replica: &Replica| {
             Some(replica.node).filter(|node| {
                 *node != self.node && self.nodes_up.contains(node) && !self.snapshot.is_lost(*replica)
@@ -107,11 +112,7 @@ impl ShardContext {
             return Vec::new();
         };
         let is_other_member = |one: &&Replica| {
-            // The successor of a replica that was given up may belong to a disk that is gone, and then never gets a record.
-            let is_empty_successor =
-                partition.members.iter().any(|old| old.node == one.node && old.peer < one.peer)
-                    && !self.has_acknowledged_entries(group, one.peer);
-            (raft.voters.contains(&one.peer.0) || raft.learners.contains(&one.peer.0) && !is_empty_successor)
+            (raft.voters.contains(&one.peer.0) || raft.learners.contains(&one.peer.0))
                 && one.node != self.node
                 && !partition.gone.contains(&one.peer)
         };
@@ -201,7 +202,8 @@ impl Shard {
                 self.context.nodes_up.contains(&leader.node) && view.in_sync.contains(&leader.node)
             });
             let blocks_wal = self.context.corrupt.get(&group).is_some_and(|corrupt| corrupt.must_retain_wal)
-                && (self.waits_for_capacity() || self.context.wal.exceeds_size_limit());
+                && (self.waits_for_capacity() && self.context.wal.is_nearly_full()
+                    || self.context.wal.exceeds_size_limit());
             if (has_leader || blocks_wal) && view.replica_on(self.context.node).is_none() {
                 self.abandon_if_corrupt(group);
             }

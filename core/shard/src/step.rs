@@ -37,6 +37,9 @@ const CACHED_WRITE_EVERY_MS: u64 = 1;
 /// A WAL write of this size is not delayed for throttling, because cloud volumes count a larger one as several.
 const PACED_BYTES_MAX: usize = 256 << 10;
 
+/// Size of the backups after which a step encodes no further one. The others are still due a second later.
+const BACKUP_BYTES_PER_STEP: usize = 256 << 10;
+
 impl Shard {
     /// Runs one shard step, which does the work that earlier events have triggered. Returns true if more work
     /// is ready immediately.
@@ -278,7 +281,8 @@ impl Shard {
             self.clients.fail_produces_if_disk_hung(&mut self.context);
         }
         self.clients.fail_waiters_on_hung_followers(&mut self.context);
-        self.health.check(&mut self.context);
+        let is_starting = self.controller.as_ref().is_some_and(|host| host.is_starting(self.context.node));
+        self.health.check(&mut self.context, is_starting);
         self.advance_lost_files();
         self.storage.announce_corruption(&mut self.context);
         self.refresh_outdated_metadata();
@@ -294,13 +298,18 @@ impl Shard {
         if self.context.limits.tiering.is_some() {
             self.context.remote.cache.expire(now_ms);
             self.tiering.tick(&mut self.context);
+            let mut encoded_bytes = 0;
             for group in self.tiering.backups_due(&self.context) {
+                if encoded_bytes >= BACKUP_BYTES_PER_STEP {
+                    break;
+                }
                 let parts = match &self.controller {
                     Some(host) if group == RaftGroupId::METADATA => {
                         Some(vec![image::encode(host.state()).into()])
                     }
                     _ => self.coordinators.groups.offset_records(group),
                 };
+                encoded_bytes += parts.iter().flatten().map(bytes::Bytes::len).sum::<usize>();
                 parts.into_iter().for_each(|parts| self.tiering.back_up(&mut self.context, group, parts));
             }
         }

@@ -47,7 +47,10 @@ impl Shard {
         let has_new_exclusions = snapshot.has_new_exclusions(&self.context.snapshot);
         let previous = std::mem::replace(&mut self.context.snapshot, snapshot);
         self.coordinators.set_topics(&self.context);
-        let mut newest_group = None;
+        if self.controller.as_ref().is_some_and(|host| !host.is_starting(node)) {
+            self.health.on_registered(&mut self.context);
+        }
+        let (mut newest_group, mut has_new_defaults) = (None, false);
         for change in changes {
             match change {
                 Change::TopicCreated(topic) => {
@@ -62,11 +65,11 @@ impl Shard {
                 }
                 Change::TopicDeleted(topic) => self.on_topic_deleted(topic),
                 Change::ReplicasPlaced(topic, partition_index) => {
-                    self.on_replicas_assigned(PartitionKey(topic.id, *partition_index))
+                    self.on_replicas_assigned(PartitionKey(topic.id, *partition_index), &previous)
                 }
                 Change::BrokerReturned(_, assigned) => {
                     assigned.iter().for_each(|(topic, partition_index)| {
-                        self.on_replicas_assigned(PartitionKey(topic.id, *partition_index))
+                        self.on_replicas_assigned(PartitionKey(topic.id, *partition_index), &previous)
                     });
                 }
                 Change::ConfigsChanged(ConfigScope::Topic(id)) => {
@@ -76,16 +79,20 @@ impl Shard {
                 }
                 Change::ConfigsChanged(ConfigScope::Group(_) | ConfigScope::ClientMetrics(_)) => {}
                 Change::FeatureChanged(name) if balancer::is_mark(name) || membership::is_mark(name) => {}
-                Change::ConfigsChanged(_) | Change::FeatureChanged(_) => self.configure_all_topics(),
+                Change::ConfigsChanged(ConfigScope::Broker(other)) if *other != node => {}
+                Change::ConfigsChanged(_) | Change::FeatureChanged(_) => has_new_defaults = true,
                 _ => {}
             }
+        }
+        if has_new_defaults {
+            self.configure_all_topics();
         }
         if has_new_exclusions {
             self.exclude_replicas();
             // A surviving copy is not assigned, so no change of the assignment need announce its end.
             for (key, _) in previous.recoveries().filter(|(key, _)| previous.surviving_peer(*key).is_some()) {
                 if self.context.snapshot.surviving_peer(key).is_none() {
-                    self.on_replicas_assigned(key);
+                    self.on_replicas_assigned(key, &previous);
                 }
             }
         }
@@ -169,7 +176,7 @@ impl Shard {
 
     /// Applies a changed replica assignment: the local replica is added, removed, or updated with the new
     /// members.
-    fn on_replicas_assigned(&mut self, key: PartitionKey) {
+    fn on_replicas_assigned(&mut self, key: PartitionKey, previous: &Snapshot) {
         let Some(view) = self.context.snapshot.topic_by_id(&key.0).cloned() else { return };
         let Ok(index) = usize::try_from(key.1) else { return };
         let Some(partition) = view.partitions.get(index) else { return };
@@ -200,7 +207,10 @@ impl Shard {
         let corrupt_peer = context.corrupt.get(&group).map(|corrupt| corrupt.peer).or(running_peer);
         // A recovery may have ended by the time that this node learns of the removal.
         let may_have_been_recovered = own_peer.is_none() || context.snapshot.recovery(key).is_some();
-        let removal = match corrupt_peer.filter(|_| may_have_been_recovered) {
+        let is_kept_survivor =
+            |peer: &PeerId| [previous, &context.snapshot].iter().any(|one| one.keeps_files_of(key, *peer));
+        let survivor = context.driver.state(group).map(|state| state.peer).filter(is_kept_survivor);
+        let removal = match corrupt_peer.filter(|_| may_have_been_recovered).or(survivor) {
             Some(peer) => Removal::Abandoned(peer),
             None => own_peer.map_or(Removal::Reassigned, Removal::Replaced),
         };

@@ -62,6 +62,8 @@ pub(super) struct AppendPlan<'a> {
     pub(super) cache: &'a Arc<FileCache>,
     pub(super) limits: FileLimits,
     pub(super) policy: RollPolicy,
+    /// Whether the segments get the version that shows that records may have been removed.
+    pub(super) may_have_gaps: bool,
     pub(super) wall_ms: i64,
     pub(super) segments: Vec<PlannedSegment>,
     pub(super) snapshots: Vec<ProducerSnapshot>,
@@ -96,6 +98,7 @@ impl<'a> AppendPlan<'a> {
             cache,
             limits,
             policy: no_roll_policy,
+            may_have_gaps: true,
             wall_ms,
             segments: Vec::new(),
             snapshots: Vec::new(),
@@ -110,7 +113,7 @@ impl<'a> AppendPlan<'a> {
     /// Begins a segment at the log's end.
     pub(super) fn create_segment(&mut self, previous_summary: &SegmentSummary) {
         let raft_header = RaftFileHeader {
-            version: if self.policy.is_compacted { VERSION_COMPACTED } else { VERSION_PLAIN },
+            version: if self.may_have_gaps { VERSION_COMPACTED } else { VERSION_PLAIN },
             base_offset: previous_summary.next_offset,
             first_index: previous_summary.last_index.next(),
             previous_term: previous_summary.last_term,
@@ -214,6 +217,7 @@ impl<'a> AppendPlan<'a> {
     fn can_defer(&mut self, entry: &LogEntry) -> bool {
         let is_same_term = self.deferred_entries.first().is_none_or(|first| first.term == entry.term);
         entry.kind == EntryKind::Empty
+            && self.policy.is_compacted
             && self.active().summary.header.version >= VERSION_COMPACTED
             && is_same_term
             && self.deferred_entries.len() < DEFERRED_ENTRIES_MAX
@@ -262,7 +266,7 @@ impl<'a> AppendPlan<'a> {
             // Without a batch, the next segment would have the same base offset and therefore the same name.
             return false;
         }
-        if policy.is_compacted && summary.header.version == VERSION_PLAIN {
+        if self.may_have_gaps && summary.header.version == VERSION_PLAIN {
             return true;
         }
         if entry.kind != EntryKind::Batch {

@@ -173,6 +173,8 @@ pub struct PartitionLog {
     uses_pool: bool,
     /// Whether the next append closes the active segment.
     is_roll_requested: bool,
+    /// Whether a batch that lacks records has been appended since the log was opened.
+    has_received_gaps: bool,
     /// Base offset of a compacted segment that has replaced other segments. `None` once the replacement is
     /// finalized.
     unfinalized_base: Option<KafkaOffset>,
@@ -204,6 +206,7 @@ impl PartitionLog {
             bypasses_page_cache: false,
             uses_pool: false,
             is_roll_requested: false,
+            has_received_gaps: false,
             unfinalized_base: None,
             allocated_to: 0,
             direct_writes: PendingDirectBatches::default(),

@@ -10,8 +10,9 @@ use super::jobs::{FileDone, FileJob, SnapshotJob, SyncJob, Work};
 use super::names::{self, SegmentFileKind, SegmentFiles};
 use super::segment::{Segment, SegmentSummary};
 use super::{PartitionLog, RollPolicy};
+use crate::batch::peek;
 use crate::direct_write::PendingDirectBatches;
-use crate::entry::{FlushPoint, LogEntry, LogStart};
+use crate::entry::{EntryKind, FlushPoint, LogEntry, LogStart};
 use crate::types::KafkaOffset;
 
 /// Maximum number of record bytes per append job: large enough to use the disk's full speed, and small enough
@@ -102,12 +103,19 @@ impl PartitionLog {
         if entries.is_empty() && !should_roll {
             return None;
         }
+        // A replica may copy compacted batches after the topic's policy has changed. Its segments must still show that.
+        let lacks_records = |entry: &LogEntry| {
+            entry.kind == EntryKind::Batch && peek(&entry.data).is_ok_and(|info| info.lacks_records())
+        };
+        self.has_received_gaps =
+            self.has_received_gaps || entries.iter().take(APPEND_ENTRIES_MAX).any(lacks_records);
         let mut plan = AppendPlan {
             dir: self.dir.clone(),
             group: self.identity.group,
             cache: &self.store.cache,
             limits: self.limits,
             policy,
+            may_have_gaps: policy.is_compacted || self.has_received_gaps,
             wall_ms,
             segments: Vec::new(),
             snapshots: Vec::new(),

@@ -276,6 +276,13 @@ impl ShardWal {
             && self.segments.unretired_bytes(&self.config) > self.segments.size_limit_bytes(&self.config)
     }
 
+    /// Whether the WAL is too close to its size limit to prepare another segment in advance. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.segments.is_at_size_limit(&self.config, Urgency::InAdvance)
+    }
+
     /// Returns a job for a helper thread if a segment should be prepared, which is when less than one segment
     /// is ready beyond the current one. Only one job runs at a time, and a new segment takes several jobs.
     /// Pass each result to [`ShardWal::job_done`].

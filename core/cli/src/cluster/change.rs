@@ -217,7 +217,9 @@ impl ClusterAdmin {
             self.backoff_or_fail(response.error_code, response.error_message.as_ref())?;
         }
         let timeout_message = format!("node {node} is still a member of the metadata quorum");
-        self.wait_until(&timeout_message, |view| !view.nodes.contains_key(&node))?;
+        self.wait_until(&timeout_message, |view| {
+            view.quorum_error.is_none() && !view.nodes.contains_key(&node)
+        })?;
         let text = format!(
             "node {node} is removed from the cluster: stop it, and empty its data directory before reusing \
              it\n"
@@ -258,7 +260,7 @@ impl ClusterAdmin {
     }
 
     /// Waits until the node is a voter in the metadata quorum. A newly registered node joins the quorum on
-    /// its own. If the node was removed from the quorum, this function adds it again.
+    /// its own. If the node was removed from the quorum, the active controller says how it can join again.
     fn make_voter(&mut self, node: i32) -> Result<(), Failure> {
         let view = self.read_view()?;
         if view.quorum_error.is_none() && view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {

@@ -277,10 +277,6 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
                 .to_owned(),
         );
         warnings.push(
-            "if a topic has ever been compacted, the keys of lost records may also lack their older values"
-                .to_owned(),
-        );
-        warnings.push(
             "switch off the nodes that are given up: one that runs, but is cut off, may still accept records"
                 .to_owned(),
         );
@@ -309,6 +305,16 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
             )
         }));
     }
+    let older_values = recovered
+        .iter()
+        .flat_map(|result| result.nodes_with_older_values.iter().map(move |node| (&result.topic, node)));
+    warnings.extend(BTreeSet::from_iter(older_values).into_iter().map(|(topic, node)| {
+        format!(
+            "node {node} may have older values of {topic} that the chosen copy lacks. Its files are kept in directories that \
+             end in .replaced-stray, until you delete them; `log dump --records` reads them. To continue from them instead, first stop \
+             the chosen node and name it in --dead-nodes too"
+        )
+    }));
     let stored = recovered
         .iter()
         .filter(|result| result.may_have_objects && result.action == RecoveryAction::KeepCopy);

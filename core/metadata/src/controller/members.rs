@@ -46,8 +46,35 @@ impl Controller {
             let completion = Command::CompletePlacement { id, partition, replicas, index };
             let next_steps = self.recovery_steps_after(PartitionKey(id, partition), &completion);
             commands.extend([completion].into_iter().chain(next_steps));
+        } else if let Some(partition) = partition {
+            commands =
+                self.restart_from_lower_index(PartitionKey(*topic, partition_index), partition, report);
         }
         self.finish(commands, (), Vec::new())
+    }
+
+    /// Returns the commands that start a reassignment again, if its only member reports that `log repair` has cut its log before
+    /// the base index, and that it has added none of the new replicas. Those have that index, so they get new ids.
+    fn restart_from_lower_index(
+        &self,
+        PartitionKey(id, index): PartitionKey,
+        partition: &Partition,
+        report: &ReassignmentReport,
+    ) -> Vec<Command> {
+        let base = partition.base();
+        let is_current = !partition.adding.is_empty()
+            && report.going.as_ref().is_some_and(|others| same_members(others, &partition.adding));
+        if !is_current || report.index >= partition.base_index || base.len() > 1 || report.replicas != base {
+            return Vec::new();
+        }
+        let mut target = partition.target();
+        let new_replicas = target.iter_mut().filter(|replica| !base.contains(replica));
+        new_replicas.zip(self.speculative.next_ids().1.0..).for_each(|(replica, peer)| replica.peer.0 = peer);
+        vec![
+            Command::PlaceReplicas { id, partition: index, replicas: base.clone() },
+            Command::CompletePlacement { id, partition: index, replicas: base, index: report.index },
+            Command::PlaceReplicas { id, partition: index, replicas: target },
+        ]
     }
 
     /// Completes a membership change of the metadata quorum after Raft has reached the target. Ignored if the

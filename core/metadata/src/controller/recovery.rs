@@ -122,6 +122,9 @@ impl Controller {
                 continue;
             };
             result.may_have_objects = may_have_objects;
+            let survivors = source.map_or(Vec::new(), |chosen| survivors(&evidence, chosen));
+            let others = survivors.iter().filter(|one| result.is_compacted && Some(one.peer) != source);
+            result.nodes_with_older_values = others.map(|one| one.node.0).collect();
             result.predates_recovery = (earlier.as_ref().zip(source))
                 .is_some_and(|(earlier, chosen)| chosen < earlier.peer && earlier.source != Some(chosen));
             match result.node.map(NodeId).filter(|_| request.accepts_loss) {
@@ -147,10 +150,11 @@ impl Controller {
                     recovered_count += 1;
                     let nodes = result.replicas.iter().copied().map(NodeId).collect();
                     let term = recovery_term(&one, &evidence, snapshot);
-                    let survivors = source.map_or(Vec::new(), |chosen| survivors(&evidence, chosen));
                     let mut given_up = given_up(&before, &one, live_nodes);
                     given_up.retain(|replica| !survivors.contains(replica));
-                    let kept = (survivors, given_up);
+                    let keeps_files = !result.nodes_with_older_values.is_empty()
+                        || earlier.as_ref().is_some_and(|earlier| earlier.keeps_survivor_files);
+                    let kept = (survivors, given_up, keeps_files);
                     let mut begin = state.begin_recovery(one.key, (node, source), term, nodes, kept);
                     reuses_offsets = true;
                     begin.extend(state.announce_loss(&one.topic.name, one.key.1));
@@ -347,6 +351,7 @@ fn decide(
         may_lack_oldest: false,
         predates_recovery: false,
         is_compacted: false,
+        nodes_with_older_values: Vec::new(),
         reason: None,
     };
     let selection = match select(evidence) {
@@ -523,11 +528,12 @@ fn may_replace_survivors(
     };
     let mut added = view.adding.iter().map(|replica| replica.node);
     let is_down = |node: NodeId| snapshot.fenced.contains(&node) || !snapshot.brokers.contains_key(&node);
+    let has_place_to_free = recovery.survivors.iter().any(|one| recovery.nodes.contains(&one.node));
     recovery.is_refilling
         && !recovery.survivors.is_empty()
         && snapshot.recovery(key) == Some(recovery)
         && !is_overruled(partition, recovery)
-        && (added.clone().any(|node| view.in_sync.contains(&node)) || added.all(is_down))
+        && (added.clone().any(|node| view.in_sync.contains(&node)) || has_place_to_free && added.all(is_down))
 }
 
 /// Returns the commands that add replicas on those of a recovery's nodes that have no survivor.
@@ -543,9 +549,14 @@ fn refill(
     let has_no_survivor = |node: &NodeId| recovery.survivors.iter().all(|one| one.node != *node);
     let replicas =
         with_peer_ids(&Vec::from_iter(nodes.iter().copied().filter(has_no_survivor)), partition, state);
-    if !replicas.is_empty() && replicas != partition.target() {
+    let is_new_target = !replicas.is_empty() && replicas != partition.target();
+    if is_new_target || partition.is_reassigning() {
         commands.push(Recovery { nodes, is_refilling: true, ..recovery }.command(key, true));
-        commands.push(Command::PlaceReplicas { id: key.0, partition: key.1, replicas });
+        commands.extend(is_new_target.then_some(Command::PlaceReplicas {
+            id: key.0,
+            partition: key.1,
+            replicas,
+        }));
     }
     commands
 }

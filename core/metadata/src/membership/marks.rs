@@ -8,7 +8,8 @@
 //! recovery.share_group_state                                        level 1, once that topic has had a recovery
 //! recovery.transaction_state.PARTITION.PRODUCER_ID                  level 1, the next id at that partition's last recovery
 //! ```
-//! SOURCE is 0 for none. A REPLICA is NODE:PEER for a survivor, and NODE-PEER for one that was given up.
+//! SOURCE is 0 for none. A REPLICA is NODE:PEER for a survivor, and NODE-PEER for one that was given up. `.keep` follows
+//! them if the survivors' files stay.
 //!
 //! Invariant: a node has at most one mark, and so has a partition.
 
@@ -42,6 +43,9 @@ pub(super) struct DirectoryMark {
     first_peer: PeerId,
 }
 
+/// The last part of a recovery's mark if [`Recovery::keeps_survivor_files`] is set.
+const KEEP_FILES: &str = "keep";
+
 /// The recovery of a partition that has lost its majority (core/docs/safety.md, rule 27).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
@@ -58,6 +62,9 @@ pub struct Recovery {
     pub survivors: Vec<Replica>,
     /// The earlier members whose nodes were down. Nothing waits for them, but one that returns stays until the recovery ends.
     pub given_up: Vec<Replica>,
+    /// Whether the files of the other survivors are set aside instead of deleted. If the source has copied a compacted log, they
+    /// may have the only values of the keys whose newer records are lost.
+    pub keeps_survivor_files: bool,
     /// Whether it leads, and those replicas are being added.
     pub is_refilling: bool,
 }
@@ -91,11 +98,12 @@ impl Recovery {
 
     /// Returns the command that sets or clears the mark.
     pub(crate) fn command(&self, PartitionKey(topic, partition): PartitionKey, is_set: bool) -> Command {
-        let Self { source, peer, term, nodes, survivors, given_up, is_refilling } = self;
+        let Self { source, peer, term, nodes, survivors, given_up, keeps_survivor_files, is_refilling } =
+            self;
         let survivors = survivors.iter().map(|one| format!(".{}:{}", one.node, one.peer));
-        let replicas = String::from_iter(
-            survivors.chain(given_up.iter().map(|one| format!(".{}-{}", one.node, one.peer))),
-        );
+        let given_up = given_up.iter().map(|one| format!(".{}-{}", one.node, one.peer));
+        let keep = keeps_survivor_files.then(|| format!(".{KEEP_FILES}"));
+        let replicas = String::from_iter(survivors.chain(given_up).chain(keep));
         let (source, nodes) =
             (source.unwrap_or_default(), Vec::from_iter(nodes.iter().map(NodeId::to_string)));
         Command::SetFeature {
@@ -158,12 +166,17 @@ fn parse_recovery(feature: &str, level: i16) -> Option<(PartitionKey, Recovery)>
     let nodes = parts.next()?.split(',').map(|node| node.parse().ok().map(NodeId)).collect::<Option<_>>()?;
     let source = Some(source).filter(|source| source.0 > 0);
     let (mut survivors, mut given_up) = (Vec::new(), Vec::new());
-    for part in parts {
+    let keeps_survivor_files = parts.clone().any(|part| part == KEEP_FILES);
+    for part in parts.filter(|part| *part != KEEP_FILES) {
         let (node, peer) = part.split_once([':', '-'])?;
         let replica = Replica { node: NodeId(node.parse().ok()?), peer: PeerId(peer.parse().ok()?) };
         if part.contains(':') { &mut survivors } else { &mut given_up }.push(replica);
     }
-    Some((key, Recovery { source, peer, term, nodes, survivors, given_up, is_refilling: level > 1 }))
+    let is_refilling = level > 1;
+    Some((
+        key,
+        Recovery { source, peer, term, nodes, survivors, given_up, keeps_survivor_files, is_refilling },
+    ))
 }
 
 /// A mark counts only for its own directory, because an older controller may have registered another one since.
@@ -260,14 +273,23 @@ impl MetadataState {
         (node, source): (NodeId, Option<PeerId>),
         term: Term,
         nodes: Vec<NodeId>,
-        (survivors, given_up): (Vec<Replica>, Vec<Replica>),
+        (survivors, given_up, keeps_survivor_files): (Vec<Replica>, Vec<Replica>, bool),
     ) -> Vec<Command> {
         let (PartitionKey(id, partition), (_, peer)) = (key, self.next_ids());
         let recorded = self.partition(&id, partition).and_then(|partition| partition.leader);
         let term = recorded.map_or(term, |(recorded, _)| term.max(Term(recorded.0 + 1)));
         let commands = [
-            Recovery { source, peer, term, nodes, survivors, given_up, is_refilling: false }
-                .command(key, true),
+            Recovery {
+                source,
+                peer,
+                term,
+                nodes,
+                survivors,
+                given_up,
+                keeps_survivor_files,
+                is_refilling: false,
+            }
+            .command(key, true),
             Command::PlaceReplicas { id, partition, replicas: vec![Replica { node, peer }] },
             // This makes every node ignore the earlier leaders, and stores the term for a later recovery.
             Command::RecordLeader { id, partition, term, leader: node, in_sync: Vec::new() },
@@ -288,10 +310,12 @@ mod tests {
             ("", vec![], vec![]),
             (".1:7.2:8", vec![replica(1, 7), replica(2, 8)], vec![]),
             (".1:7.4-9", vec![replica(1, 7)], vec![replica(4, 9)]),
+            (".1:7.2:8.keep", vec![replica(1, 7), replica(2, 8)], vec![]),
         ] {
             let name = format!("recovery.00000000-0000-0000-0000-000000000001.0.7.12.1003.1,2,3{replicas}");
             let (key, recovery) = parse_recovery(&name, 2).unwrap();
             assert_eq!((&recovery.survivors, &recovery.given_up), (&survivors, &given_up));
+            assert_eq!(recovery.keeps_survivor_files, replicas.ends_with("keep"));
             assert_eq!(recovery.command(key, true), Command::SetFeature { name, level: 2 });
         }
     }

@@ -137,6 +137,12 @@ impl Snapshot {
         kept.find(|one| one.node == self.node && !self.is_lost(*one)).map(|one| one.peer)
     }
 
+    /// Returns whether a recovery leaves the files of this earlier member to the operator.
+    #[must_use]
+    pub fn keeps_files_of(&self, key: PartitionKey, peer: PeerId) -> bool {
+        self.recovery(key).is_some_and(|recovery| recovery.keeps_survivor_files && peer < recovery.peer)
+    }
+
     /// Returns the lowest peer id whose messages can still matter to a partition. After a recovery, that shuts out every
     /// earlier member, whatever its term.
     #[must_use]

@@ -98,6 +98,11 @@ impl Topic {
     pub fn is_internal(&self) -> bool {
         is_internal(&self.name)
     }
+
+    fn without_partitions(&self) -> Arc<Self> {
+        let Self { id, name, configs, .. } = self;
+        Arc::new(Self { id: *id, name: name.clone(), configs: configs.clone(), partitions: Vec::new() })
+    }
 }
 
 /// A partition.
@@ -174,6 +179,19 @@ pub enum Change {
     FeatureChanged(String),
     /// A forwarded request was completed.
     RequestCompleted(RequestId),
+}
+
+impl Change {
+    /// Drops the topic's partitions from a change of one partition. While a change holds them, the next change of that topic
+    /// must copy them all. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_partitions(mut self) -> Self {
+        if let Self::ReplicasPlaced(topic, _) | Self::LeaderRecorded(topic, _) = &mut self {
+            *topic = topic.without_partitions();
+        }
+        self
+    }
 }
 
 /// The state of the cluster.

@@ -226,8 +226,7 @@ impl MetadataState {
                 removing_replicas.extend(being_removed.map(|replica| (topic.id, number, *replica)));
             }
         }
-        let mut affected_partitions = Vec::new();
-        for (id, number, lost) in removing_replicas {
+        for &(id, number, lost) in &removing_replicas {
             let new_replica = Replica { node, peer: self.allocate_peer_id() };
             let partition = self.partition_mut(&id, number).expect("found above");
             let replace_peer_id = |replica: &Replica| if *replica == lost { new_replica } else { *replica };
@@ -240,9 +239,10 @@ impl MetadataState {
             partition.replicas = partition.replicas.iter().map(replace_peer_id).collect();
             partition.removing = partition.removing.iter().map(replace_peer_id).collect();
             partition.adding = adding.into();
-            affected_partitions.push((self.topic_by_id(&id).expect("found above").clone(), number));
         }
-        affected_partitions
+        // ORDER: after all changes, because changing a topic that is shared copies it.
+        let topic = |id: &Uuid| self.topic_by_id(id).expect("found above").clone();
+        removing_replicas.iter().map(|(id, number, _)| (topic(id), *number)).collect()
     }
 
     pub(super) fn unregister_broker(&mut self, node: NodeId) -> Result<Change, Conflict> {

@@ -483,3 +483,25 @@ fn a_member_is_replaced_when_its_node_has_a_new_directory() {
     };
     assert_eq!(replicas.lost_peers(), [PeerId(3)], "peer 2 is being removed but has not lost its log");
 }
+
+#[test]
+fn changes_without_their_partitions_cause_no_copy_of_the_topic() {
+    let (mut state, id) = (MetadataState::default(), Uuid::from_u128(1));
+    state.apply(&create(1, "a", 1, 1)).unwrap();
+    let address = |state: &MetadataState| state.topic("a").unwrap().partitions.as_ptr();
+    let (before, mut changes) = (address(&state), Vec::new());
+    for number in 2..5 {
+        let replicas = partition_assignment(1, &[(2, number)]).replicas;
+        let leader = Command::RecordLeader {
+            id,
+            partition: 0,
+            term: Term(number),
+            leader: NodeId(1),
+            in_sync: vec![],
+        };
+        for command in [Command::PlaceReplicas { id, partition: 0, replicas }, leader] {
+            changes.push(state.apply(&command).unwrap().without_partitions());
+            assert_eq!(address(&state), before, "after {changes:?}");
+        }
+    }
+}

@@ -70,7 +70,7 @@ use self::response_cache::ResponseCache;
 use super::message::Call;
 use crate::controller::proposals::PendingPlan;
 pub(crate) use crate::controller::proposals::PlanRequester;
-pub use state::{apply_batch, try_apply_batch};
+pub use state::{apply_batch, apply_commands, try_apply_batch};
 
 /// Minimum interval between log messages about why this node cannot join its cluster.
 const JOIN_ERROR_LOG_INTERVAL_MS: u64 = 5_000;
@@ -132,8 +132,8 @@ pub struct ControllerHost {
     /// Present until this node has a replica of the metadata Raft group.
     pub(super) bootstrap: Option<Bootstrap>,
     pub(super) formation_delay: formation::FormationDelay,
-    /// The node that reported that this node was removed or replaced. Never reset, because the report is
-    /// based on committed metadata.
+    /// The node that reported that this node was removed or replaced. It counts only while there is no active
+    /// controller.
     pub(super) removal_reported_by: Option<NodeId>,
     /// A human-readable reason that this node is not yet, or no longer, a member of a cluster.
     pub(super) blocked_reason: Option<String>,

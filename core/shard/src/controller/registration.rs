@@ -3,7 +3,6 @@
 //!
 //! Shard 0 only. The node counts as registered only when its own metadata state contains the registration.
 
-use chronik_core_metadata::controller::reassign::replica_count;
 use chronik_net_codec::tags;
 use chronik_wal::types::{NodeId, RaftGroupId};
 use kafka_protocol::ResponseError;
@@ -26,6 +25,8 @@ const NO_LEADER_WARN_MS: u64 = 2_000;
 /// The state of this node's registration attempts.
 #[derive(Debug, Default)]
 pub struct Registration {
+    /// Whether this process has ever been registered.
+    has_succeeded: bool,
     in_flight: bool,
     next_at_ms: u64,
     backoff_ms: u64,
@@ -48,12 +49,24 @@ impl Shard {
 }
 
 impl ControllerHost {
+    /// Returns whether this process has yet to register, and therefore accepts no clients.
+    pub(crate) fn is_starting(&self, node: NodeId) -> bool {
+        !self.registration.has_succeeded && !self.is_registered(node)
+    }
+
     /// Starts a registration if one is needed and none is in progress.
     pub(crate) fn register(&mut self, context: &mut ShardContext) {
         let (node, now_ms) = (context.node, context.now.mono_ms);
         let has_group = context.driver.contains(RaftGroupId::METADATA);
         let has_known_leader = self.remote_metadata_leader(context).is_some();
-        let reporter_suffix = match self.removal_reported_by {
+        if self.is_registered(node) {
+            self.registration.has_succeeded = true;
+            (self.blocked_reason, self.removal_reported_by) = (None, None);
+            return;
+        }
+        // A node that `cluster recover` has made a cluster of its own reports every other one as removed.
+        let has_controller = has_known_leader || self.is_active_controller();
+        let reporter_suffix = match self.removal_reported_by.filter(|_| !has_controller) {
             Some(reporter) => Some(format!(" (reported by node {reporter})")),
             None => self.state.is_unregistered(&self.local_broker.directory).then(String::new),
         };
@@ -63,16 +76,7 @@ impl ControllerHost {
                  can join again on an empty data directory. Keep this directory until `cluster health` prints healthy, because it \
                  may have the only copy of a partition"
             );
-            // It would go on serving a partition of which it is the only voter, and which a recovery has given up. Until
-            // other nodes reject it, the metadata quorum may need its vote.
-            if self.removal_reported_by.is_some() && replica_count(&self.state, node) > 0 {
-                return context.fail(reason);
-            }
             return self.report_join_status(context, &reason, true);
-        }
-        if self.is_registered(node) {
-            self.blocked_reason = None;
-            return;
         }
         if self.registration.in_flight || self.registration.next_at_ms > now_ms {
             return;
@@ -87,7 +91,7 @@ impl ControllerHost {
             }
             return;
         }
-        if !self.is_active_controller() && !has_known_leader {
+        if !has_controller {
             return self.warn_no_leader(context);
         }
         self.registration.in_flight = true;

@@ -33,7 +33,7 @@ impl ControllerHost {
             return;
         }
         let mut members_changed = false;
-        let changes = match try_apply_batch(&mut self.state, &entry.data) {
+        let changes = match apply_commands(&mut self.state, &entry.data, Change::without_partitions) {
             Ok(changes) => changes,
             Err(reason) => return context.fail(format!("the metadata log: {reason}")),
         };
@@ -258,6 +258,20 @@ fn publish(context: &mut ShardContext, snapshot: Arc<Snapshot>, changes: Arc<[Ch
 /// # Errors
 /// If a record cannot be decoded, for example because a newer release wrote it.
 pub fn try_apply_batch(state: &mut MetadataState, data: &[u8]) -> Result<Vec<Change>, String> {
+    apply_commands(state, data, std::convert::identity)
+}
+
+/// Like [`try_apply_batch`], but keeps only what `keep` returns of each change, so that a batch which changes many partitions
+/// of a topic need not copy that topic for each. Internal.
+///
+/// # Errors
+/// If a record cannot be decoded.
+#[doc(hidden)]
+pub fn apply_commands<T>(
+    state: &mut MetadataState,
+    data: &[u8],
+    keep: fn(Change) -> T,
+) -> Result<Vec<T>, String> {
     let mut changes = Vec::new();
     let records = Records::open(data, &DecompressCaps::default())
         .map_err(|error| format!("a committed batch cannot be read: {error}"))?;
@@ -266,7 +280,7 @@ pub fn try_apply_batch(state: &mut MetadataState, data: &[u8]) -> Result<Vec<Cha
         let command = value.ok_or_else(|| "no value".to_owned());
         match command.and_then(|value| command::decode(value).map_err(|error| error.to_string())) {
             Ok(command) => match state.apply(&command) {
-                Ok(change) => changes.push(change),
+                Ok(change) => changes.push(keep(change)),
                 Err(conflict) => {
                     tracing::error!(%conflict, "a committed metadata command conflicts with the metadata and has no effect")
                 }

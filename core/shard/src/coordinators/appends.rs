@@ -231,11 +231,17 @@ impl<C: Coordinator> Coordinators<C> {
         if context.may_lack_records(group) {
             return;
         }
+        // This runs in every step while there is no capacity, and encoding a large state takes long.
+        if host.postponed_rewrite_bytes.is_some_and(|bytes| !has_capacity(context, bytes)) {
+            self.waiting_for_space.insert(group);
+            return;
+        }
         let live = host.coordinator.live_records();
         let open = host.coordinator.open_records();
         let all = live.iter().chain(open.iter().flat_map(|(_, records)| records));
         let live_bytes = all.map(|record| record_bytes(record) as u64).sum();
-        if !has_capacity(context, live_bytes) {
+        host.postponed_rewrite_bytes = Some(live_bytes).filter(|bytes| !has_capacity(context, *bytes));
+        if host.postponed_rewrite_bytes.is_some() {
             self.waiting_for_space.insert(group);
             return;
         }

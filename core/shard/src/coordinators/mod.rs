@@ -141,6 +141,8 @@ struct CoordinatorHost<C: Coordinator> {
     appended_bytes: u64,
     /// Bytes of the live state when it was written last.
     live_bytes: u64,
+    /// Size of the live state when its rewrite last found no capacity.
+    postponed_rewrite_bytes: Option<u64>,
     /// Requests that refer to topics which are not in the local metadata but may exist.
     awaiting_metadata: BTreeMap<u64, (Requester, C::Request)>,
     /// Whether some batch of the log could not be read. If so, the live state is incomplete and must not
@@ -225,6 +227,7 @@ impl<C: Coordinator> Coordinators<C> {
             pending_appends: VecDeque::new(),
             appended_bytes: 0,
             live_bytes: 0,
+            postponed_rewrite_bytes: None,
             awaiting_metadata: BTreeMap::new(),
             is_incomplete: false,
         };

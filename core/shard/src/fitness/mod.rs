@@ -118,8 +118,9 @@ fn update_duration(duration_ms: &mut u64, is_active: bool) -> u64 {
 }
 
 impl HealthMonitor {
-    /// Runs the check that is due every second.
-    pub(crate) fn check(&mut self, context: &mut ShardContext) {
+    /// Runs the check that is due every second. `is_starting` says whether this process has yet to register.
+    pub(crate) fn check(&mut self, context: &mut ShardContext, is_starting: bool) {
+        self.local_status.health.is_starting = is_starting;
         let was_stalled = self.disk.last_sample.is_stalled;
         let disk = self.disk.check(context);
         match (was_stalled, disk.is_stalled) {
@@ -151,6 +152,13 @@ impl HealthMonitor {
             }
         }
         self.publish(context);
+    }
+
+    /// Lets this node's shards keep their leaderships from now on, instead of from the next check.
+    pub(crate) fn on_registered(&mut self, context: &mut ShardContext) {
+        if std::mem::take(&mut self.local_status.health.is_starting) {
+            self.publish(context);
+        }
     }
 
     pub(crate) fn on_update(&mut self, context: &mut ShardContext, update: HealthUpdate) {
@@ -293,6 +301,7 @@ impl HealthMonitor {
             is_recovering,
             is_self_fenced: (is_isolated || impairment == Some(Impairment::DiskStalled))
                 && self.is_majority(|peer| !peer.health.has_overdue_io),
+            is_starting: before.is_starting,
         };
     }
 

@@ -11,7 +11,7 @@ use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::files::{OpenedGroup, is_sole_voter, open_group};
 use super::{OpenError, ShardParams};
-use crate::controller::try_apply_batch;
+use crate::controller::apply_commands;
 use crate::partition::replay_files;
 use crate::topics::metadata_identity;
 
@@ -66,7 +66,7 @@ impl MetadataLog {
         };
         let mut decode_error = None;
         replay_files(disk, &opened.files, opened.files.start().base_offset, &mut |_, batch| {
-            decode_error = decode_error.take().or_else(|| try_apply_batch(&mut state, batch).err());
+            decode_error = decode_error.take().or_else(|| apply_commands(&mut state, batch, drop).err());
         })
         .map_err(|error| OpenError::Metadata(error.to_string()))?;
         if let Some(cause) = decode_error {
@@ -79,7 +79,7 @@ impl MetadataLog {
                 break;
             }
             if entry.kind == EntryKind::Batch {
-                try_apply_batch(&mut state, &entry.data).map_err(OpenError::Metadata)?;
+                apply_commands(&mut state, &entry.data, drop).map_err(OpenError::Metadata)?;
             }
             applied = entry.index;
         }

@@ -80,6 +80,9 @@ impl Shard {
             }
             // This node's replica is new and starts empty (rule 8). Any files belong to an earlier one.
             (None, earlier) => {
+                let earlier_peer =
+                    earlier.as_ref().and_then(|one| one.state.as_ref()).map(|state| state.peer);
+                let kept_peer = earlier_peer.filter(|peer| self.context.snapshot.keeps_files_of(key, *peer));
                 if earlier.is_some() {
                     self.context.wal.put_removed(group);
                 }
@@ -90,7 +93,8 @@ impl Shard {
                     topics::file_limits(topic),
                 );
                 if !is_planted(Bug::MissingWalIsEmpty)
-                    && let FileDone::Moved(Err(error)) = files.set_aside(local_peer, true).run(loader.disk)
+                    && let FileDone::Moved(Err(error)) =
+                        files.set_aside(kept_peer.unwrap_or(local_peer), true).run(loader.disk)
                 {
                     return Err(OpenFailure::from(error).into_error(group));
                 }

@@ -1,4 +1,4 @@
-//! Returns leadership to preferred replicas, and gives it up while this node is impaired (`fitness/`). Each shard
+//! Returns leadership to preferred replicas, and gives it up while this node is impaired or accepts no clients (`fitness/`). Each shard
 //! does so for the partitions that it leads.
 //!
 //! A check runs every `leader.imbalance.check.interval.seconds`. It examines only the partitions whose
@@ -30,6 +30,9 @@ const BUSY_STEP_MS: u64 = 10;
 /// Minimum time that a leader keeps a partition before transferring it. The target node must also have been
 /// up for this long.
 const LEADER_TENURE_MIN_MS: u64 = 5_000;
+
+/// Time after which a node that accepts no clients yet gives up its leaderships. An ordinary start takes less.
+const STARTING_MS: u64 = 2_000;
 
 /// A follower counts as caught up if it had the whole log at most this long ago. ISR membership is not
 /// enough, because it allows a lag of 30 seconds. A transfer to a follower with such a lag would block
@@ -63,6 +66,8 @@ pub(super) struct LeaderBalancer {
     to_check: Vec<RaftGroupId>,
     in_progress: BTreeSet<RaftGroupId>,
     next_check_ms: u64,
+    /// When this shard first saw that its node accepts no clients yet.
+    starting_since_ms: Option<u64>,
     /// Number of transfers because of an impairment.
     impairment_transfers: usize,
 }
@@ -108,7 +113,9 @@ impl Replication {
         let balance = &mut self.balance;
         let impairment =
             context.health.of(context.node).impairment.filter(|_| !is_planted(Bug::ImpairedLeaderStays));
-        if impairment.is_some() && balance.to_check.is_empty() {
+        let is_starting = context.health.of(context.node).is_starting
+            && now_ms >= *balance.starting_since_ms.get_or_insert(now_ms) + STARTING_MS;
+        if (impairment.is_some() || is_starting) && balance.to_check.is_empty() {
             balance.to_check = context.partitions.keys().rev().copied().collect();
         }
         if context.is_serving() && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
@@ -131,6 +138,7 @@ impl Replication {
         {
             match impairment {
                 Some(impairment) => self.transfer_from_impaired(context, group, impairment),
+                None if is_starting => self.transfer_from_starting(context, group),
                 None => self.transfer_to_preferred(context, group),
             }
         }
@@ -163,8 +171,10 @@ impl Replication {
         }
         let mut voters = context.driver.progress(group);
         let commit = context.driver.commit(group).unwrap_or_default();
-        voters
-            .retain(|member| member.is_voter && member.matched >= commit && health_of(member.peer).is_some());
+        let accepts_clients = |peer| {
+            health_of(peer).is_some_and(|health| !health.is_starting || group == RaftGroupId::METADATA)
+        };
+        voters.retain(|member| member.is_voter && member.matched >= commit && accepts_clients(member.peer));
         // Equally good replicas take turns, so that one node does not get all leaderships.
         self.balance.impairment_transfers += usize::from(!voters.is_empty());
         let first = self.balance.impairment_transfers % voters.len().max(1);
@@ -173,6 +183,24 @@ impl Replication {
             (health_of(member.peer).map(|health| health.impairment), std::cmp::Reverse(member.matched))
         });
         if best.is_some_and(|member| context.driver.transfer_leader(group, member.peer)) {
+            self.balance.in_progress.insert(group);
+        }
+    }
+
+    /// Transfers leadership to a node that accepts clients. This one cannot register while there is no active controller.
+    fn transfer_from_starting(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if group == RaftGroupId::METADATA || context.leader_term(group).is_err() {
+            return;
+        }
+        self.refresh_isr(context, group);
+        // A transfer to a replica that lags would only block producers.
+        let (commit, members) =
+            (context.driver.commit(group).unwrap_or_default(), context.driver.progress(group));
+        let target = self.eligible_transferees(context, group).into_iter().find(|(node, peer)| {
+            !context.health.of(*node).is_starting
+                && members.iter().any(|member| member.peer == *peer && member.matched >= commit)
+        });
+        if target.is_some_and(|(_, peer)| context.driver.transfer_leader(group, peer)) {
             self.balance.in_progress.insert(group);
         }
     }

@@ -121,8 +121,7 @@ impl Replication {
     }
 
     /// Returns the other replicas that could become leader: in-sync voters whose nodes are up and no
-    /// more impaired than this one, most
-    /// up-to-date first.
+    /// more impaired than this one. Those that accept clients come first, and among them the most up-to-date.
     pub(crate) fn eligible_transferees(
         &self,
         context: &ShardContext,
@@ -143,7 +142,8 @@ impl Replication {
             .filter_map(|member| {
                 let index = partition.members.iter().position(|assigned| assigned.peer == member.peer)?;
                 let node = partition.members[index].node;
-                is_eligible(node).then_some((std::cmp::Reverse(member.matched), index, node, member.peer))
+                let rank = (context.health.of(node).is_starting, std::cmp::Reverse(member.matched));
+                is_eligible(node).then_some((rank, index, node, member.peer))
             })
             .collect();
         transferees.sort_unstable();

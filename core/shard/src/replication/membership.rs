@@ -283,7 +283,8 @@ impl Replication {
             is_caught_up: |peer| context.driver.is_caught_up(group, peer),
             may_add_learner: |peer| {
                 round.catching_up_counts[urgency] < CATCHING_UP_LEARNERS_MAX
-                    && context.reachable_node(group, peer).is_some()
+                    // An empty directory that waits to take over is fenced. The learner would make it wait for ever.
+                    && context.reachable_node(group, peer).is_some_and(|node| !context.snapshot.fenced.contains(&node))
             },
         };
         let is_reassigning = context.partition_view(group).is_some_and(PartitionView::is_reassigning);
@@ -374,6 +375,9 @@ impl Replication {
             Step::Change(MemberChange::AddLearner(peer)) if !is_reassigning => {
                 self.request_replica_replacement(context, group, peer)
             }
+            Step::Change(MemberChange::AddLearner(_)) if has_lost_base_index(context, group) => {
+                self.report_lower_base_index(context, group, own[0])
+            }
             // A membership change for an earlier assignment is still pending. Wait for it, because it may add
             // a member that must then be removed.
             Step::Reached if context.driver.is_changing_members(group) => {}
@@ -448,20 +452,46 @@ impl Replication {
     }
 
     fn report_target_reached(&mut self, context: &mut ShardContext, group: RaftGroupId, target: &[Replica]) {
+        let removing = context.partition_view(group).map(|view| view.removing.to_vec());
+        self.report_members(context, group, target, removing);
+    }
+
+    /// Makes the controller start the reassignment again, from this replica's configuration index.
+    fn report_lower_base_index(&mut self, context: &mut ShardContext, group: RaftGroupId, own: Replica) {
+        let adding = context.partition_view(group).map(|view| view.adding.to_vec());
+        self.report_members(context, group, &[own], adding);
+    }
+
+    /// Reports the Raft group's members, and the assigned replicas that are not among them.
+    fn report_members(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        members: &[Replica],
+        others: Option<Vec<Replica>>,
+    ) {
         if !self.try_acquire_report_permit(context, group) {
             return;
         }
         // A replica that joins later starts with these members as its configuration, and skips the
         // configuration entries up to this index.
         let index = context.driver.state(group).map_or(RaftIndex(0), |state| state.configuration_index);
-        let removing = context.partition_view(group).map(|view| view.removing.to_vec());
         let Some(name) = context.partitions.get(&group).map(|partition| &partition.name) else { return };
         let (topic, partition) = (name.topic_id, name.index);
-        let report = ReassignmentReport { replicas: target.to_vec(), index, going: removing };
+        let report = ReassignmentReport { replicas: members.to_vec(), index, going: others };
         let request = ControllerRequest::CompletePlacement { topic, partition, reached: report };
         let timeout_ms = u32::try_from(REPORT_EVERY_MS).unwrap_or(u32::MAX);
         self.membership.request = Some((request, timeout_ms));
     }
+}
+
+/// Returns whether `log repair` has cut the only replica's log before the index up to which new replicas skip configuration
+/// entries. They would never learn that they are members.
+fn has_lost_base_index(context: &ShardContext, group: RaftGroupId) -> bool {
+    context.partition_view(group).zip(context.driver.state(group)).is_some_and(|(view, state)| {
+        state.configuration_index < view.base_index
+            && matches!(&*view.base, [only] if only.peer == state.peer)
+    })
 }
 
 /// Removes a voter that lacks records from its Raft group, once all other voters are caught up and the leader's own copy is

@@ -28,7 +28,7 @@ pub(crate) enum Removal {
     Reassigned,
     /// This empty replica takes its place. The files are set aside until that replica is in sync.
     Replaced(PeerId),
-    /// The partition may have been recovered without this corrupt replica, which may have more records. The files are left to the
+    /// The partition may have been recovered without this replica, which may have other records. The files are left to the
     /// operator, under that replica's own id, which no successor has.
     Abandoned(PeerId),
 }
@@ -263,7 +263,7 @@ impl Storage {
             }
             (FileDone::Moved(Ok(Some(path))), Removal::Abandoned(_)) => {
                 tracing::warn!(path = %path.display(),
-                    "the files of a corrupt replica are kept; if the partition was recovered, they may have records that it lacks"
+                    "the files of an earlier replica are kept; if the partition was recovered, they may have records that it lacks"
                 )
             }
             (FileDone::Moved(Ok(Some(path))), _) => {

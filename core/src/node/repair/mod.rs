@@ -50,7 +50,7 @@ use crate::metadata::names::{CLUSTER_METADATA, SCHEMAS, SHARE_STATE, TRANSACTION
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder, TopicView};
 use crate::metadata::state::MetadataState;
 use crate::node::{completeness, repaired};
-use crate::shard::controller::try_apply_batch;
+use crate::shard::controller::apply_commands;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
 /// Maximum number of open partition files. A repair examines one partition at a time.
@@ -263,7 +263,7 @@ impl<'a> Repair<'a> {
         };
         let mut decode_error = None;
         let mut apply = |batch: &[u8]| {
-            decode_error = decode_error.take().or_else(|| try_apply_batch(&mut state, batch).err())
+            decode_error = decode_error.take().or_else(|| apply_commands(&mut state, batch, drop).err())
         };
         if let Some(files) = &prefix.files {
             PartitionLog::for_each_salvaged(

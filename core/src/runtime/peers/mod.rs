@@ -8,7 +8,8 @@
 //! connection from that node closes.
 //!
 //! Reading order: `peers/wire/mod.rs` (frame contents), `peers/members/mod.rs` (which nodes to connect to), this file,
-//! `presence.rs` (whether a node is currently alive), `relay.rs` (the requests of a console).
+//! `presence.rs` (whether a node is currently alive), `admission.rs` (whether this one was removed), `relay.rs` (the requests of
+//! a console).
 //!
 //! Invariants:
 //! - Sending never waits. If a connection's send queue is full, the frame is dropped and counted, and Raft
@@ -19,13 +20,14 @@
 pub(crate) use members::address;
 pub(crate) use presence::NodeProbe;
 
+mod admission;
 mod members;
 mod presence;
 pub(crate) mod relay;
 mod wire;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -48,6 +50,7 @@ use chronik_net::rt::rate_limit::LogRateLimit;
 use chronik_wal::types::{NodeId, PeerId, ShardId};
 use uuid::Uuid;
 
+use self::admission::{Admission, Exclusion, PeerResponse};
 use self::members::Addresses;
 use crate::config::endpoint::Endpoint;
 use crate::config::timing::RaftTiming;
@@ -194,8 +197,7 @@ pub struct Peers {
     addresses: RefCell<Addresses>,
     /// The time at which an established connection last went down, by node.
     disconnected_at_ms: RefCell<BTreeMap<NodeId, u64>>,
-    /// The nodes that have refused this node's data directory, and have not accepted it since.
-    refusing_nodes: RefCell<BTreeSet<NodeId>>,
+    admission: RefCell<Admission>,
     /// The metadata snapshot from which the connections and members were derived.
     applied_snapshot: RefCell<Option<Arc<Snapshot>>>,
     stats: Cell<PeerStats>,
@@ -224,7 +226,7 @@ impl Peers {
             mailboxes: RefCell::default(),
             addresses: RefCell::default(),
             disconnected_at_ms: RefCell::default(),
-            refusing_nodes: RefCell::default(),
+            admission: RefCell::default(),
             applied_snapshot: RefCell::default(),
             stats: Cell::default(),
             serve: OnceCell::new(),
@@ -366,6 +368,7 @@ impl Peers {
         }
         if self.shard == ShardId(0) {
             network.set_members(snapshot);
+            self.admission.borrow_mut().on_metadata(snapshot, network.incarnation);
         }
         let known = members::known_addresses(network.node, &network.configured_peers, snapshot);
         self.addresses.borrow_mut().update_from_metadata(known);
@@ -401,21 +404,41 @@ impl Peers {
         }
     }
 
-    /// Records a connection's event, and returns whether this node was removed from the cluster or replaced.
-    fn record_refusal(&self, node: NodeId, event: &LinkEvent) -> bool {
-        let mut refusing_nodes = self.refusing_nodes.borrow_mut();
-        match event {
+    /// Records a connection's event, and acts if it shows that this node was removed from the cluster or replaced.
+    fn check_admission(&self, node: NodeId, event: &LinkEvent) {
+        let response = match event {
+            LinkEvent::Up(_) => PeerResponse::Accepted,
             LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } => match rejection.code {
-                RejectionCode::Removed => return true,
-                RejectionCode::Directory | RejectionCode::Stranger => _ = refusing_nodes.insert(node),
-                _ => {}
+                RejectionCode::Removed => PeerResponse::Removed,
+                RejectionCode::Directory | RejectionCode::Stranger => PeerResponse::Refused,
+                _ => PeerResponse::Absent,
             },
-            LinkEvent::Up(_) => _ = refusing_nodes.remove(&node),
-            _ => {}
+            LinkEvent::Down { .. } => PeerResponse::Absent,
+        };
+        let snapshot = self.router.snapshot();
+        let own_node = snapshot.node;
+        match self.admission.borrow_mut().on_response(&snapshot, node, response) {
+            None => {}
+            Some(Exclusion::Report) => {
+                self.router.send(self.shard, Message::Event(Event::Expelled { by: node }))
+            }
+            Some(Exclusion::Stop) => {
+                tracing::warn!(
+                    "node {own_node} was removed from the cluster or replaced (reported by node {node}), and stops"
+                );
+                // The main thread outlives this shard.
+                let _ = self.notices.send(Notice::Stop("removal"));
+            }
+            Some(Exclusion::Exit) => {
+                // Hold the lock until exit, so that no other thread logs after this line.
+                let _stderr = std::io::stderr().lock();
+                tracing::error!(
+                    "node {own_node} was removed from the cluster or replaced (reported by node {node}), and exits. Keep its data \
+                     directory until `cluster health` prints healthy, because it may have the only copy of a partition"
+                );
+                std::process::exit(1)
+            }
         }
-        (self.network.as_ref().zip(self.applied_snapshot.borrow().as_ref())).is_some_and(
-            |(network, snapshot)| members::is_replaced(snapshot, network.incarnation, &refusing_nodes),
-        )
     }
 
     fn start_connection(&self, network: &PeerNetwork, node: NodeId, address: &str) -> Link {
@@ -428,8 +451,8 @@ impl Peers {
                     peers.disconnected_at_ms.borrow_mut().insert(node, clock::monotonic_ms());
                 }
             }
-            if peers.shard == ShardId(0) && peers.record_refusal(node, &event) {
-                peers.router.send(peers.shard, Message::Event(Event::Expelled { by: node }));
+            if peers.shard == ShardId(0) {
+                peers.check_admission(node, &event);
             }
             if let LinkEvent::Up(peer) = &event {
                 peers.router.send(peers.shard, Message::Event(Event::NodeShards(node, peer.shard_count)));

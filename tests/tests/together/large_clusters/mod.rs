@@ -1,6 +1,9 @@
 //! Five nodes, of which none has every partition: no acknowledged record is lost when nodes return without their
 //! disks, when replicas are repaired, or when an operator changes a move that is running.
 
+mod departures;
+mod given_up;
+mod recovered_transactions;
 mod recoveries;
 mod repairs;
 

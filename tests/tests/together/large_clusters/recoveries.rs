@@ -1,4 +1,4 @@
-//! `cluster recover-partitions` meets corrupt copies, paused nodes, a second loss, transactions and tiered storage.
+//! `cluster recover-partitions` meets corrupt copies, paused nodes, a second loss and tiered storage.
 
 use chronik_net::codec::ApiKey;
 use chronik_tests::process::eventually;
@@ -36,137 +36,6 @@ fn a_recovered_copy_is_repaired_from_the_other_survivors() {
         cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
     });
     assert_eq!(cluster.readable("t"), 5);
-}
-
-/// That replica's log is longer, so on a compacted topic it lacks the values that lost records have replaced.
-#[test]
-fn a_replica_that_was_given_up_repairs_the_recovered_copy_only_without_compaction() {
-    [false, true].into_iter().for_each(return_given_up_replicas);
-}
-
-#[test]
-fn a_replica_that_was_given_up_repairs_a_copy_whose_oldest_records_have_been_deleted() {
-    let _machine = lock::machine_shared();
-    let mut cluster = start("given-up-after-retention");
-    ["reading a segment failed", "cannot be repaired"]
-        .into_iter()
-        .for_each(|error| cluster.allow_in_log(error));
-    fill_segments(&mut cluster, &[1, 4, 5]);
-    let leader = cluster.leader("t", 0);
-    delete_records(&mut cluster.connect(leader), "t", 1);
-    cluster.wait("the segment is deleted", FORMATION_TIMEOUT, |cluster| !oldest_segment(cluster, 1).exists());
-    [1, 4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
-    let path = cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 1));
-    fs::File::options().write(true).open(path).unwrap().write_all_at(b"y", 300_000).unwrap();
-    cluster.restart(1);
-    cluster.wait("the partition continues on the corrupt copy", FORMATION_TIMEOUT, |cluster| {
-        cluster
-            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
-            .1
-            .contains("recovered 1")
-    });
-    [4, 5].into_iter().for_each(|node| _ = cluster.restart(node));
-    cluster.wait_healthy(FORMATION_TIMEOUT);
-    assert_eq!(cluster.readable("t"), 4);
-}
-
-#[test]
-fn a_replica_that_was_given_up_supplies_no_batch_that_it_has_compacted() {
-    let _machine = lock::machine_shared();
-    let mut cluster = start("given-up-and-compacted");
-    ["reading a segment failed", "cannot be repaired"]
-        .into_iter()
-        .for_each(|error| cluster.allow_in_log(error));
-    cluster.create_on_nodes("t", &[&[1, 4, 5]], &SMALL_SEGMENTS);
-    let path = cluster.directory().join("records.txt");
-    let produce = |cluster: &Cluster, keys: &[&str]| {
-        let records = keys.iter().map(|key| format!("{key}:{}\n", "x".repeat(600_000 / keys.len())));
-        fs::write(&path, String::from_iter(records)).unwrap();
-        cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
-    };
-    [&["a", "b", "c", "d"][..], &["e"], &["f"], &["g"]].into_iter().for_each(|keys| produce(&cluster, keys));
-    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
-        cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 6)).exists()
-    });
-    cluster.stop(1);
-    cluster
-        .run_command("topic alter t --config cleanup.policy=compact --config min.cleanable.dirty.ratio=0.01");
-    ["a", "h", "i", "j"].into_iter().for_each(|key| produce(&cluster, &[key]));
-    cluster.wait("the first record is compacted away", FORMATION_TIMEOUT, |cluster| {
-        let first_segment = |node| fs::read(oldest_segment(cluster, node)).unwrap_or_default();
-        [4, 5].into_iter().all(|node| {
-            first_segment(node)
-                .get(..100_000)
-                .is_some_and(|start| !start.windows(2).any(|key| key == b"\x02a"))
-        })
-    });
-    cluster.run_command("topic alter t --config cleanup.policy=delete");
-    [4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
-    let file = fs::File::options().write(true).open(oldest_segment(&cluster, 1)).unwrap();
-    file.write_all_at(b"y", 1_000).unwrap();
-    cluster.restart(1);
-    cluster.wait("the partition continues on the corrupt copy", FORMATION_TIMEOUT, |cluster| {
-        cluster
-            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
-            .1
-            .contains("recovered 1")
-    });
-    [4, 5].into_iter().for_each(|node| _ = cluster.restart(node));
-    // The restart clears the failures of earlier attempts.
-    cluster.stop(1);
-    cluster.restart(1);
-    wait_for_problem(&mut cluster, "cannot be repaired");
-    assert_eq!(fs::read(oldest_segment(&cluster, 1)).unwrap()[1_000], b'y');
-}
-
-fn return_given_up_replicas(is_compacted: bool) {
-    let _machine = lock::machine_shared();
-    let mut cluster = start("given-up-source");
-    ["reading a segment failed", "cannot be repaired"]
-        .into_iter()
-        .for_each(|error| cluster.allow_in_log(error));
-    fill_segments(&mut cluster, &[1, 4, 5]);
-    if is_compacted {
-        cluster.run_command(
-            "topic alter t --config cleanup.policy=compact --config min.compaction.lag.ms=3600000",
-        );
-        let path = cluster.directory().join("record.txt");
-        fs::write(&path, format!("key:{}", "x".repeat(600_000))).unwrap();
-        cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
-        cluster.wait("a segment has been written with compaction", FORMATION_TIMEOUT, |cluster| {
-            cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 5)).exists()
-        });
-    }
-    [1, 4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
-    corrupt_oldest_segment(&cluster, 1);
-    let corrupt = fs::read(oldest_segment(&cluster, 1)).unwrap();
-    cluster.restart(1);
-    cluster.wait("the partition continues on the corrupt copy", FORMATION_TIMEOUT, |cluster| {
-        cluster
-            .try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss")
-            .1
-            .contains("recovered 1")
-    });
-    [4, 5].into_iter().for_each(|node| _ = cluster.restart(node));
-    if !is_compacted {
-        cluster.wait_healthy(FORMATION_TIMEOUT);
-        return assert_eq!(cluster.readable("t"), 5);
-    }
-    // That does not change what the other replicas have removed.
-    cluster.run_command("topic alter t --config cleanup.policy=delete");
-    // The restart clears the failures of earlier attempts.
-    cluster.stop(1);
-    cluster.restart(1);
-    wait_for_problem(&mut cluster, "cannot be repaired");
-    assert!(fs::read(oldest_segment(&cluster, 1)).unwrap() == corrupt);
-    cluster.stop(1);
-    cluster.wait("the partition continues on a returned replica", FORMATION_TIMEOUT, |cluster| {
-        let (_, output) = cluster.try_command("cluster recover-partitions --topic t --accept-loss");
-        ["recovered 1", "ALL RECORDS SINCE THE EARLIER RECOVERY", "ALL OLDER VALUES"]
-            .iter()
-            .all(|part| output.contains(part))
-    });
-    assert_eq!(cluster.readable("t"), 6);
 }
 
 #[test]
@@ -253,7 +122,7 @@ fn a_chosen_copy_that_cannot_be_repaired_gives_way_to_an_intact_survivor() {
         cluster.try_command(&format!("{recover} --topic t --use-survivor")).1.contains("offsets 0..5")
     });
     cluster.wait("it has its replicas again", FORMATION_TIMEOUT, |cluster| {
-        cluster.log(1).contains("the files of a corrupt replica are kept")
+        cluster.log(1).contains("the files of an earlier replica are kept")
             && cluster.view(1).is_some_and(|view| view.topics["t"][&0].isr.contains(&1))
     });
     assert_eq!(cluster.readable("t"), 5);
@@ -280,7 +149,7 @@ fn a_recovery_names_and_keeps_a_corrupt_copy_that_has_more_records() {
         cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
             && cluster.replicas("t", 0).len() == 3
     });
-    assert!(cluster.log(1).contains("the files of a corrupt replica are kept"));
+    assert!(cluster.log(1).contains("the files of an earlier replica are kept"));
     cluster.stop(1);
     cluster.restart(1);
     let mut directories =
@@ -492,7 +361,7 @@ fn a_second_recovery_continues_from_the_copy_that_the_first_has_not_chosen() {
 }
 
 /// Starts seven nodes, and recovers `t` without nodes 4 and 5. Its refill from node 1 is throttled.
-fn start_slow_refill(name: &str, nodes: &[i32]) -> Cluster {
+pub(super) fn start_slow_refill(name: &str, nodes: &[i32]) -> Cluster {
     let options = Options::five_nodes().shards(&[4; 7]).kafka("follower.replication.throttled.rate", "10000");
     let mut cluster = Cluster::start_with(name, options);
     fill_segments(&mut cluster, nodes);
@@ -511,117 +380,6 @@ fn start_slow_refill(name: &str, nodes: &[i32]) -> Cluster {
         replicas.len() == 3 && !replicas.contains(&4)
     });
     cluster
-}
-
-#[test]
-fn replicas_that_were_given_up_stay_until_the_refill_is_complete() {
-    let _machine = lock::machine_shared();
-    let mut cluster = start_slow_refill("returned-copies", &[1, 4, 5]);
-    cluster.kill(1);
-    cluster.restart(4);
-    cluster.wait("node 4 is up", FORMATION_TIMEOUT, |cluster| {
-        cluster.try_command("cluster status").1.contains("(5 up)")
-    });
-    let (code, output) = cluster.try_command("cluster remove 4");
-    assert!(code == Some(1) && output.contains("the second copy"), "{output}");
-    cluster.wait("the partition continues on the returned replica", FORMATION_TIMEOUT, |cluster| {
-        let (_, output) = cluster.try_command("cluster recover-partitions --dead-nodes 1 --accept-loss");
-        output.contains("recovered 1") && output.contains("ALL RECORDS SINCE THE EARLIER RECOVERY")
-    });
-    assert_eq!(cluster.readable("t"), 5);
-    cluster.restart(5);
-    cluster.run_command("topic alter t --reset follower.replication.throttled.replicas");
-    cluster.wait("the copy that is no longer needed is deleted", FORMATION_TIMEOUT, |cluster| {
-        !oldest_segment(cluster, 5).exists()
-    });
-}
-
-#[test]
-fn a_replica_that_was_given_up_serves_no_client_although_it_is_the_only_voter() {
-    let _machine = lock::machine_shared();
-    let mut cluster = start_slow_refill("returned-sole-voter", &[1, 4, 5]);
-    cluster.kill(1);
-    cluster.restart(4);
-    cluster.wait("the partition continues on the returned replica", FORMATION_TIMEOUT, |cluster| {
-        cluster
-            .try_command("cluster recover-partitions --dead-nodes 1 --accept-loss")
-            .1
-            .contains("recovered 1")
-    });
-    cluster.restart(1);
-    cluster.wait("node 1 sends its consumers away", FORMATION_TIMEOUT, |cluster| {
-        cluster
-            .connect(1)
-            .fetch("t", 0, 0, 0)
-            .is_ok_and(|fetched| fetched.error == ErrorCode::NotLeaderOrFollower)
-            && cluster.view(1).is_some_and(|view| view.topics["t"][&0].replicas.contains(&4))
-    });
-    assert!(oldest_segment(&cluster, 1).exists());
-}
-
-#[test]
-fn a_replica_that_was_given_up_and_returns_corrupt_is_left_to_the_operator() {
-    let _machine = lock::machine_shared();
-    let mut cluster = start_slow_refill("returned-corrupt", &[1, 4, 5]);
-    ["is corrupt", "is not recycled"].into_iter().for_each(|message| cluster.allow_in_log(message));
-    // After a crash, the WAL may still have the first segment.
-    cluster.restart(4);
-    cluster.stop(4);
-    fs::remove_file(cluster.data_dir(4).join(format!("data/t-0/{:020}.log", 1))).unwrap();
-    cluster.restart(4);
-    cluster
-        .wait("its files are set aside", FORMATION_TIMEOUT, |cluster| !oldest_segment(cluster, 4).exists());
-    let mut entries = fs::read_dir(cluster.data_dir(4).join("data")).unwrap().flatten();
-    assert!(entries.any(|entry| entry.path().join(format!("{:020}.log", 0)).exists()));
-}
-
-#[test]
-fn a_replica_that_was_given_up_can_be_repaired_for_a_second_recovery() {
-    let _machine = lock::machine_shared();
-    let mut cluster = start_slow_refill("returned-and-repaired", &[1, 4, 5]);
-    cluster.restart(4);
-    cluster.wait("node 4 knows of the refill", FORMATION_TIMEOUT, |cluster| {
-        cluster.view(4).is_some_and(|view| !view.topics["t"][&0].replicas.contains(&4))
-    });
-    cluster.stop(4);
-    cluster.kill(1);
-    fs::remove_file(oldest_segment(&cluster, 4)).unwrap();
-    repair_log(&cluster, 4);
-    cluster.restart(4);
-    cluster.wait("the repaired copy would be chosen", FORMATION_TIMEOUT, |cluster| {
-        cluster.try_command("cluster recover-partitions --dead-nodes 1 --dry-run").1.contains("offsets 1..5")
-    });
-}
-
-#[test]
-fn a_node_that_was_given_up_and_removed_while_paused_exits_and_keeps_its_files() {
-    let _machine = lock::machine_shared();
-    let mut cluster = start("removed-while-paused");
-    cluster.allow_in_log("was removed from the cluster");
-    fill_segments(&mut cluster, &[5]);
-    cluster.pause(5);
-    cluster.wait("the partition starts empty", FORMATION_TIMEOUT, |cluster| {
-        let arguments =
-            ["cluster", "recover-partitions", "--dead-nodes", "5", "--accept-loss", "--bootstrap"];
-        let output = Command::new(server_binary()).args(arguments).arg(cluster.address(1)).output().unwrap();
-        String::from_utf8_lossy(&output.stdout).contains("recovered 1")
-    });
-    let arguments = ["cluster", "remove", "5", "--bootstrap"];
-    eventually("the node is removed", FORMATION_TIMEOUT, || {
-        Command::new(server_binary())
-            .args(arguments)
-            .arg(cluster.address(1))
-            .output()
-            .unwrap()
-            .status
-            .success()
-    });
-    cluster.resume(5);
-    eventually("it accepts no client", FORMATION_TIMEOUT, || {
-        std::net::TcpStream::connect(cluster.address(5)).is_err()
-    });
-    assert!(cluster.log(5).contains("was removed from the cluster") && oldest_segment(&cluster, 5).exists());
-    cluster.kill(5);
 }
 
 #[test]
@@ -669,66 +427,6 @@ fn a_replication_factor_that_is_set_during_a_refill_stays() {
     }
 }
 
-/// Starts a cluster whose only transaction coordinator is on these nodes.
-fn start_with_coordinator(name: &str, nodes: &[i32]) -> Cluster {
-    let mut cluster =
-        Cluster::start_with(name, Options::five_nodes().kafka("transaction.state.log.num.partitions", "1"));
-    find_coordinator(&mut cluster.connect(1), 1, "mover");
-    cluster.reassign("__transaction_state", nodes);
-    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| {
-        cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
-            && cluster.replicas("__transaction_state", 0) == nodes
-    });
-    cluster
-}
-
-fn start_producer(cluster: &mut Cluster) -> (i64, i16) {
-    cluster.start_transactional_producer("mover")
-}
-
-#[test]
-fn a_recovered_transaction_coordinator_gives_out_no_epoch_again() {
-    let _machine = lock::machine_shared();
-    for is_offline in [false, true] {
-        let mut cluster = start_with_coordinator("recovered-epochs", &[3, 4, 5]);
-        let mut producers = vec![start_producer(&mut cluster)];
-        cluster.run_command("cluster move-leader __transaction_state 0 3");
-        cluster.stop(3);
-        producers.push(start_producer(&mut cluster));
-        if is_offline {
-            [1, 2, 4, 5].into_iter().for_each(|node| cluster.kill(node));
-            let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
-            program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(3)));
-            cluster.restart(3);
-        } else {
-            recover_on_node_3(&mut cluster, "__transaction_state");
-        }
-        let next = start_producer(&mut cluster);
-        assert!(producers.iter().all(|earlier| earlier.0 != next.0), "{next:?} follows {producers:?}");
-    }
-}
-
-#[test]
-fn a_repaired_transaction_coordinator_gives_out_no_epoch_again() {
-    let _machine = lock::machine_shared();
-    let options =
-        Options { shards: vec![4], ..Options::default() }.kafka("transaction.state.log.num.partitions", "1");
-    let mut cluster = Cluster::start_with("repaired-epochs", options);
-    find_coordinator(&mut cluster.connect(1), 1, "mover");
-    let earlier = start_producer(&mut cluster);
-    cluster.stop(1);
-    // Without its WAL, the node cannot know how much it has lost.
-    (1..4).for_each(|shard| fs::remove_dir_all(cluster.data_dir(1).join(format!("wal/{shard}"))).unwrap());
-    repair_log(&cluster, 1);
-    assert!(cluster.data_dir(1).join("repaired.__transaction_state-0").exists());
-    cluster.restart(1);
-    let next = start_producer(&mut cluster);
-    assert_ne!(next.0, earlier.0);
-    cluster.stop(1);
-    cluster.restart(1);
-    assert_eq!(start_producer(&mut cluster), (next.0, next.1 + 1), "the loss is announced once");
-}
-
 #[test]
 fn a_node_that_is_recovered_alone_leads_a_partition_that_was_recovered_elsewhere() {
     let _machine = lock::machine_shared();
@@ -754,125 +452,14 @@ fn a_node_that_is_recovered_alone_leads_a_partition_that_was_recovered_elsewhere
     assert_eq!(cluster.leader("t", 0), 2);
 }
 
-#[test]
-fn a_recovered_transaction_coordinator_commits_no_transaction_that_it_may_not_know_whole() {
-    let _machine = lock::machine_shared();
-    // The surviving copy has the previous transaction of the same epoch, or only the first partition of this one.
-    for (transaction_version, is_first_committed) in [(1, true), (2, false)] {
-        let mut cluster = start_with_coordinator("recovered-commit", &[3, 4, 5]);
-        for topic in ["t", "u"] {
-            cluster.create_on_nodes(topic, &[&[1]], &[]);
-        }
-        let start = |cluster: &mut Cluster| {
-            let (producer_id, epoch) = start_producer(cluster);
-            let (transactional_id, sequences) = ("mover".to_owned(), HashMap::new());
-            let connection = cluster.connect(1);
-            TransactionalProducer {
-                connection,
-                transactional_id,
-                producer_id,
-                epoch,
-                transaction_version,
-                sequences,
-            }
-        };
-        let produce = |cluster: &mut Cluster, producer: &mut TransactionalProducer, topic| {
-            cluster.wait("the record is accepted", FORMATION_TIMEOUT, |cluster| {
-                if transaction_version == 1 {
-                    for node in cluster.running_ids() {
-                        producer.connection = cluster.connect(node);
-                        producer.add_partition(topic);
-                    }
-                }
-                producer.connection = cluster.connect(1);
-                producer.produce(topic, "a") == 0
-            });
-        };
-        let commit = |cluster: &mut Cluster, producer: &mut TransactionalProducer| {
-            let mut error = 0;
-            cluster.wait("a coordinator responds", FORMATION_TIMEOUT, |cluster| {
-                cluster.running_ids().into_iter().any(|node| {
-                    producer.connection = cluster.connect(node);
-                    error = producer.end_transaction(true);
-                    [0, ErrorCode::ProducerFenced.code(), ErrorCode::InvalidProducerEpoch.code()]
-                        .contains(&error)
-                })
-            });
-            error
-        };
-        let mut producer = start(&mut cluster);
-        produce(&mut cluster, &mut producer, "t");
-        if is_first_committed {
-            assert_eq!(commit(&mut cluster, &mut producer), 0);
-        }
-        cluster.run_command("cluster move-leader __transaction_state 0 3");
-        cluster.stop(3);
-        produce(&mut cluster, &mut producer, "u");
-        recover_on_node_3(&mut cluster, "__transaction_state");
-        assert_ne!(commit(&mut cluster, &mut producer), 0, "version {transaction_version}");
-        let mut successor = start(&mut cluster);
-        produce(&mut cluster, &mut successor, "t");
-        assert_eq!(commit(&mut cluster, &mut successor), 0);
-    }
-}
-
 /// Loses nodes 4 and 5, and recovers one partition from node 3, which has been stopped for a while.
-fn recover_on_node_3(cluster: &mut Cluster, topic: &str) {
+pub(super) fn recover_on_node_3(cluster: &mut Cluster, topic: &str) {
     [4, 5].into_iter().for_each(|node| cluster.kill(node));
     cluster.restart(3);
     let command = format!("cluster recover-partitions --topic {topic} --dead-nodes 4,5 --accept-loss");
     cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
         cluster.try_command(&command).1.contains("recovered 1")
     });
-}
-
-#[test]
-fn the_next_transaction_does_not_commit_records_whose_abort_marker_was_lost() {
-    [true, false].into_iter().for_each(lose_an_abort_marker);
-}
-
-/// The next transaction writes its record after the recovery, or before it and so only to the lost replicas.
-fn lose_an_abort_marker(writes_after_recovery: bool) {
-    let _machine = lock::machine_shared();
-    let mut cluster = start_with_coordinator("lost-marker", &[1, 2, 3]);
-    cluster.run_command("cluster move-leader __transaction_state 0 1");
-    cluster.create_on_nodes("t", &[&[3, 4, 5]], &[]);
-    let (producer_id, epoch) = start_producer(&mut cluster);
-    let mut producer = TransactionalProducer {
-        connection: cluster.connect(1),
-        transactional_id: "mover".to_owned(),
-        producer_id,
-        epoch,
-        transaction_version: 2,
-        sequences: HashMap::new(),
-    };
-    let produce = |cluster: &mut Cluster, producer: &mut TransactionalProducer, value| {
-        cluster.wait("the record is accepted", FORMATION_TIMEOUT, |cluster| {
-            cluster.running_ids().into_iter().any(|node| {
-                producer.connection = cluster.connect(node);
-                producer.produce("t", value) == 0
-            })
-        });
-        producer.connection = cluster.connect(1);
-    };
-    produce(&mut cluster, &mut producer, "aborted");
-    cluster.run_command("cluster move-leader t 0 3");
-    cluster.stop(3);
-    assert_eq!(producer.end_transaction(false), 0);
-    // A new producer starts only once the marker is written.
-    (producer.producer_id, producer.epoch) = start_producer(&mut cluster);
-    if !writes_after_recovery {
-        produce(&mut cluster, &mut producer, "lost");
-    }
-    recover_on_node_3(&mut cluster, "t");
-    if writes_after_recovery {
-        produce(&mut cluster, &mut producer, "committed");
-    }
-    assert_eq!(producer.end_transaction(true), 0);
-    start_producer(&mut cluster);
-    cluster.run_command("cluster move-leader t 0 3");
-    let (stable_offset, _, aborted) = fetch(&mut cluster.connect(3), "t", 0, 0);
-    assert_eq!((stable_offset, aborted), (if writes_after_recovery { 4 } else { 2 }, vec![0]));
 }
 
 #[test]
@@ -902,4 +489,34 @@ fn a_recovered_tiered_partition_starts_after_the_objects_that_its_lost_leader_ha
             .any(|node| list_offset(&mut cluster.connect(node), "t", 0, -2) == (0, 4))
     });
     assert_eq!(cluster.readable("t"), 2);
+}
+
+/// The chosen copy may have received batches from which its leader had removed the values that lost records replaced.
+#[test]
+fn a_recovery_of_a_compacted_partition_keeps_the_files_of_the_other_survivor() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("compacted-survivor");
+    fill_segments(&mut cluster, &[1, 2, 4, 5]);
+    cluster
+        .run_command("topic alter t --config cleanup.policy=compact --config min.compaction.lag.ms=3600000");
+    cluster.stop(2);
+    let path = cluster.directory().join("record.txt");
+    fs::write(&path, "key:value").unwrap();
+    cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.restart(2);
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        let (_, output) = cluster.try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss");
+        output.contains("recovered 1") && output.contains("node 2 may have older values of t")
+    });
+    [4, 5].into_iter().for_each(|node| cluster.spawn(node));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.stop(2);
+    cluster.restart(2);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    let directories =
+        fs::read_dir(cluster.data_dir(2).join("data")).unwrap().map(|entry| entry.unwrap().path());
+    let mut kept = directories.filter(|path| path.to_string_lossy().ends_with(".replaced-stray"));
+    assert!(kept.any(|path| path.join(format!("{:020}.log", 0)).exists()));
+    assert_eq!(cluster.readable("t"), 6);
 }

@@ -440,3 +440,30 @@ fn repaired_replicas_stop_waiting_for_a_node_that_is_named_as_dead() {
         assert_eq!(cluster.readable("t"), 4);
     }
 }
+
+#[test]
+fn new_replicas_of_a_log_that_was_cut_before_its_last_move_can_elect_a_leader() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("cut-before-a-move");
+    fill_segments(&mut cluster, &[1]);
+    cluster.fill("t", 0, 50, 10);
+    cluster.reassign("t", &[2]);
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [2]);
+    cluster.stop(2);
+    let file =
+        fs::File::options().write(true).open(cluster.data_dir(2).join(format!("data/t-0/{:020}.log", 2)));
+    file.unwrap().write_all_at(b"y", 300_000).unwrap();
+    repair_log(&cluster, 2);
+    cluster.restart(2);
+    assert_eq!(cluster.readable("t"), 2);
+    cluster.reassign("t", &[2, 3, 4]);
+    cluster.wait("the partition has three replicas", FORMATION_TIMEOUT, |cluster| {
+        cluster.replicas("t", 0) == [2, 3, 4]
+            && cluster
+                .try_command("cluster status")
+                .1
+                .contains("0 offline, 0 under-replicated, 0 reassigning")
+    });
+    cluster.kill(2);
+    assert_eq!(cluster.readable("t"), 2);
+}

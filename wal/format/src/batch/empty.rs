@@ -25,6 +25,13 @@ impl BatchInfo {
         self.record_count == 0
     }
 
+    /// Whether some offsets of the batch have no record. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_records(&self) -> bool {
+        self.record_count <= self.last_offset_delta
+    }
+
     /// Returns the number of Raft log entries that the batch represents in a partition file.
     #[must_use]
     pub fn entry_count(&self) -> u64 {
@@ -40,7 +47,7 @@ impl BatchInfo {
 /// panic or stall on them.
 #[must_use]
 pub fn is_hidden(info: &BatchInfo, batch: &[u8], from: KafkaOffset) -> bool {
-    let may_end_early = info.base_offset < from && info.record_count <= info.last_offset_delta;
+    let may_end_early = info.base_offset < from && info.lacks_records();
     let ends_early =
         || matches!(scan_records(batch, |record| Ok((record.offset >= from).then_some(()))), Ok(None));
     info.is_without_records() || (may_end_early && ends_early())

@@ -114,7 +114,7 @@ impl PartitionLog {
         if self.segments.is_empty() { self.start.base_offset } else { end }
     }
 
-    /// Returns whether any segment was written for a compacted topic, or by compaction. Internal.
+    /// Returns whether any segment was written for a compacted topic, by compaction, or from batches that lack records. Internal.
     #[doc(hidden)]
     #[must_use]
     pub fn may_have_gaps(&self) -> bool {

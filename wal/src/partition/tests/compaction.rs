@@ -655,3 +655,18 @@ fn compaction_removes_aborted_records_and_markers() {
     assert_eq!(count_markers(&rig), 0);
     assert_eq!(values_of_key(&rig), [(0, Some(vec![10; 30]))]);
 }
+
+#[test]
+fn a_log_that_is_not_compacted_remembers_the_compacted_batches_that_it_has_copied() {
+    for batches_before in [0, 2] {
+        let (mut rig, mut generator) = (Rig::with_segment_bytes(1 << 20), EntryGenerator::new());
+        (0..batches_before).for_each(|key| rig.append(&[keyed_batch(&mut generator, &[(key, Some(1))])]));
+        assert!(!rig.log.may_have_gaps());
+        let whole = keyed_batch(&mut generator, &[(7, Some(1)), (8, Some(1))]);
+        let data = empty::replacement_for(whole.base_offset, whole.next_offset(), whole.term.leader_epoch());
+        rig.append(&[LogEntry { data, ..whole }]);
+        let checkpoint = rig.sync();
+        rig.reopen(checkpoint, LogStart::default());
+        assert!(rig.log.may_have_gaps());
+    }
+}

@@ -89,8 +89,8 @@ impl Controller {
         self.finish_request(commands, response, Vec::new(), context.request)
     }
 
-    /// Plans AddRaftVoter, version 0. A broker joins the metadata quorum when it registers, so this request
-    /// is needed only to re-add a broker that was removed from the quorum.
+    /// Plans AddRaftVoter, version 0. A broker joins the metadata quorum when it registers, so the response
+    /// only says that it is a voter, or how it can become one.
     pub fn plan_voter_addition(
         &mut self,
         request: &AddRaftVoterRequest,
@@ -99,20 +99,9 @@ impl Controller {
         let (node, directory) = (NodeId(request.voter_id), request.voter_directory_id);
         let mut response = AddRaftVoterResponse::default().with_error_message(None);
         let checked = self.check_cluster_id(request.cluster_id.as_ref());
-        match checked.and_then(|()| self.check_voter(node, directory, context)) {
-            Ok(directory) => {
-                let peer = self.speculative.next_ids().1;
-                let mut replicas = self.speculative.metadata_replicas().target();
-                if replicas.iter().all(|replica| replica.node != node) {
-                    replicas.push(MetadataReplica { node, peer, directory });
-                    let commands = vec![Command::PlaceMetadataReplicas { replicas }];
-                    return self.finish_request(commands, response, Vec::new(), context.request);
-                }
-            }
-            Err(error) => {
-                response.error_code = error.code.code();
-                response.error_message = Some(StrBytes::from_string(error.message));
-            }
+        if let Err(error) = checked.and_then(|()| self.check_voter(node, directory, context)) {
+            response.error_code = error.code.code();
+            response.error_message = Some(StrBytes::from_string(error.message));
         }
         self.finish(Vec::new(), response, Vec::new())
     }
@@ -155,13 +144,16 @@ impl Controller {
         }
     }
 
-    /// Validates a new voter and returns the directory that it has registered.
+    /// Returns why a node cannot be added as a voter, unless an older controller has completed this request.
     fn check_voter(
         &self,
         node: NodeId,
         requested_directory: Uuid,
         context: &PlanContext<'_>,
-    ) -> Result<Uuid, EntryError> {
+    ) -> Result<(), EntryError> {
+        if self.is_retry(context) {
+            return Ok(());
+        }
         let Some(broker) = self.speculative.brokers().get(&node) else {
             let message = format!(
                 "Node {node} has not registered: start it with the nodes of this cluster as its peers, and \
@@ -170,7 +162,7 @@ impl Controller {
             return Err(EntryError::new(ResponseError::InvalidRequest, message));
         };
         let members = self.speculative.metadata_replicas();
-        if members.of_node(node).is_some() && !self.is_retry(context) {
+        if members.of_node(node).is_some() {
             let voters = voter_keys(&members.target());
             let message = format!(
                 "The voter id for {} is already part of the set of voters {voters}.",
@@ -183,7 +175,11 @@ impl Controller {
                 format!("Node {node} has registered a different data directory than the one given.");
             return Err(EntryError::new(ResponseError::InvalidVoterKey, message));
         }
-        Ok(broker.directory)
+        // Its replica of the metadata log keeps the peer id that was removed, and would ignore all messages to a new one.
+        let message = format!(
+            "Node {node} was removed from the metadata quorum: start it on an empty data directory, and it joins automatically."
+        );
+        Err(EntryError::new(ResponseError::InvalidRequest, message))
     }
 
     /// Validates a voter's removal and returns the remaining members.

@@ -223,7 +223,16 @@ fn voters_are_added_and_removed() {
     assert_eq!(remove_voter(&mut fixture, 4, directory).0, 0);
     assert!(fixture.state.metadata_replicas().of_node(NodeId(4)).is_none());
     assert_eq!(add_voter(&mut fixture, 4, Uuid::from_u128(5), None).0, 125);
-    assert_eq!(add_voter(&mut fixture, 4, directory, None).0, 0);
+    assert!(add_voter(&mut fixture, 4, directory, None).1.contains("start it on an empty data directory"));
+    let register = Command::RegisterBroker {
+        node: NodeId(4),
+        directory: Uuid::from_u128(5),
+        incarnation: Uuid::from_u128(5),
+        rack: None,
+        listeners: Default::default(),
+        raft: None,
+    };
+    fixture.state.apply(&register).unwrap();
     let after = fixture.state.metadata_replicas().of_node(NodeId(4)).copied().unwrap();
     assert!(after.peer > before.peer, "a peer id is never used again");
 }

@@ -187,9 +187,14 @@ impl SnapshotBuilder {
                 self.next_snapshot.topics.remove(&*topic.name);
             }
             Change::TopicCreated(topic) => self.put_topic(topic, None),
-            Change::PartitionsAdded(topic, _)
-            | Change::ReplicasPlaced(topic, _)
-            | Change::LeaderRecorded(topic, _) => self.refresh_topic(topic),
+            Change::PartitionsAdded(topic, _) => self.refresh_topic(topic),
+            Change::ReplicasPlaced(topic, index) | Change::LeaderRecorded(topic, index) => {
+                if let Some((partition, view)) =
+                    state.partition(&topic.id, *index).zip(self.view_mut(&topic.id, *index))
+                {
+                    *view = partition_view(partition, Some(view));
+                }
+            }
             Change::ConfigsChanged(ConfigScope::Topic(id)) => {
                 if let Some(topic) = state.topic_by_id(id) {
                     self.refresh_topic(topic);

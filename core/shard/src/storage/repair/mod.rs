@@ -146,7 +146,7 @@ impl Repairs {
 
 impl ShardContext {
     /// Returns whether a member has acknowledged an entry to this leader.
-    pub(crate) fn has_acknowledged_entries(&self, group: RaftGroupId, peer: PeerId) -> bool {
+    fn has_acknowledged_entries(&self, group: RaftGroupId, peer: PeerId) -> bool {
         self.driver.progress(group).iter().any(|member| member.peer == peer && member.matched > RaftIndex(0))
     }
 
@@ -359,8 +359,7 @@ impl Storage {
             }
             Some(RepairMessage::Response { id, mut batches }) => {
                 let Some(chunk) = self.repairs.take_for_response(group, id, node) else { return };
-                let lacks_records =
-                    |batch: &Bytes| peek(batch).is_ok_and(|one| one.record_count <= one.last_offset_delta);
+                let lacks_records = |batch: &Bytes| peek(batch).is_ok_and(|one| one.lacks_records());
                 if let Some(first) =
                     batches.iter().position(|batch| chunk.needs_whole_batches && lacks_records(batch))
                 {

@@ -130,6 +130,7 @@ fn an_unclean_election_reports_what_the_controller_has_decided() {
         committed_offset: 0,
         predates_recovery: false,
         is_compacted: false,
+        nodes_with_older_values: Vec::new(),
         nodes_with_earlier_files: Vec::new(),
         reason: reason.map(str::to_owned),
     };

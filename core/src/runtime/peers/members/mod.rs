@@ -1,6 +1,6 @@
 //! Derives the cluster's nodes and their addresses from the configured peers and the metadata. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chronik_net::peer::Members;
@@ -77,14 +77,6 @@ fn known_endpoints<'a>(
     from_file.chain(leaving).chain(registered).chain(joining).collect()
 }
 
-/// Returns whether another data directory has taken the place of this process since it registered. That needs a majority of
-/// all nodes to refuse it, because fewer may only have outdated metadata.
-pub(super) fn is_replaced(snapshot: &Snapshot, incarnation: Uuid, refusing_nodes: &BTreeSet<NodeId>) -> bool {
-    let refusal_count = snapshot.brokers.keys().filter(|node| refusing_nodes.contains(node)).count();
-    2 * refusal_count > snapshot.brokers.len()
-        && snapshot.brokers.get(&snapshot.node).is_some_and(|own| own.incarnation == incarnation)
-}
-
 /// Returns the nodes that this node may have peer connections with.
 ///
 /// Until a cluster has formed, any node is accepted, because it may be one of the founding nodes. A removed
@@ -124,4 +116,4 @@ pub(crate) fn address(endpoint: &Endpoint) -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

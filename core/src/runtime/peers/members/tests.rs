@@ -11,7 +11,10 @@ fn endpoint(host: &str, port: u16) -> Endpoint {
     Endpoint { host: host.to_owned(), port }
 }
 
-fn snapshot(cluster_id: Option<&str>, brokers: &[(i32, Option<Endpoint>)]) -> Snapshot {
+pub(in crate::runtime::peers) fn snapshot(
+    cluster_id: Option<&str>,
+    brokers: &[(i32, Option<Endpoint>)],
+) -> Snapshot {
     let mut snapshot = SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new()).current().clone();
     snapshot.cluster_id = cluster_id.map(Into::into);
     let broker = |(node, raft): &(i32, Option<Endpoint>)| {
@@ -123,13 +126,4 @@ fn members_are_outdated_until_this_incarnation_is_registered() {
     let registered = snapshot(Some("c"), &[(1, None), (2, None)]);
     assert!(members(&configured(), &registered, Uuid::from_u128(5)).is_outdated);
     assert!(!members(&configured(), &registered, Uuid::nil()).is_outdated);
-}
-
-#[test]
-fn only_a_registered_process_that_a_majority_refuses_has_been_replaced() {
-    let five = snapshot(Some("c"), &[1, 2, 3, 4, 5].map(|node| (node, None)));
-    let refused_by = |nodes: &[i32]| nodes.iter().copied().map(NodeId).collect();
-    assert!(is_replaced(&five, Uuid::nil(), &refused_by(&[2, 3, 4])));
-    assert!(!is_replaced(&five, Uuid::nil(), &refused_by(&[2, 3, 9])));
-    assert!(!is_replaced(&five, Uuid::from_u128(5), &refused_by(&[2, 3, 4, 5])), "it is still joining");
 }

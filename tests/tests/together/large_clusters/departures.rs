@@ -1,0 +1,86 @@
+//! A node that was removed, replaced or cannot register stands in no client's way, and stops no other node.
+
+use chronik_tests::process::eventually;
+
+use super::*;
+
+#[test]
+fn a_node_that_was_given_up_and_removed_while_paused_exits_and_keeps_its_files() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("removed-while-paused");
+    cluster.allow_in_log("was removed from the cluster");
+    fill_segments(&mut cluster, &[5]);
+    cluster.pause(5);
+    cluster.wait("the partition starts empty", FORMATION_TIMEOUT, |cluster| {
+        let arguments =
+            ["cluster", "recover-partitions", "--dead-nodes", "5", "--accept-loss", "--bootstrap"];
+        let output = Command::new(server_binary()).args(arguments).arg(cluster.address(1)).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("recovered 1")
+    });
+    let arguments = ["cluster", "remove", "5", "--bootstrap"];
+    eventually("the node is removed", FORMATION_TIMEOUT, || {
+        Command::new(server_binary())
+            .args(arguments)
+            .arg(cluster.address(1))
+            .output()
+            .unwrap()
+            .status
+            .success()
+    });
+    cluster.resume(5);
+    eventually("it accepts no client", FORMATION_TIMEOUT, || {
+        std::net::TcpStream::connect(cluster.address(5)).is_err()
+    });
+    assert!(cluster.log(5).contains("was removed from the cluster") && oldest_segment(&cluster, 5).exists());
+    cluster.kill(5);
+}
+
+#[test]
+fn a_node_that_is_drained_and_removed_stops_by_itself() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("drained-and-removed");
+    cluster.allow_in_log("was removed from the cluster");
+    cluster.create_on_nodes("t", &[&[3, 4, 5]], &[]);
+    cluster.fill("t", 0, 3, 10);
+    ["drain", "remove"].iter().for_each(|action| _ = cluster.run_command(&format!("cluster {action} 5")));
+    eventually("it has stopped", FORMATION_TIMEOUT, || cluster.has_exited(5));
+    assert!(cluster.log(5).contains("was removed from the cluster"));
+    assert_eq!(cluster.readable("t"), 3);
+}
+
+#[test]
+fn a_node_that_is_recovered_as_a_cluster_of_its_own_stops_no_other_node() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("recovered-alone");
+    cluster.allow_in_log("was removed from the cluster");
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
+    cluster.fill("t", 0, 3, 10);
+    cluster.stop(5);
+    let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
+    program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(5)));
+    cluster.restart(5);
+    // A node that starts meanwhile still registers.
+    cluster.stop(4);
+    cluster.restart(4);
+    // The others dial it twice a second.
+    std::thread::sleep(Duration::from_secs(3));
+    cluster.kill(5);
+    assert!((1..=4).all(|node| !cluster.has_exited(node)));
+    assert_eq!(cluster.readable("t"), 3);
+}
+
+#[test]
+fn a_node_that_restarts_without_an_active_controller_takes_no_partition_from_its_clients() {
+    let _machine = lock::machine_shared();
+    let options = Options::five_nodes().kafka("leader.imbalance.check.interval.seconds", "1");
+    let mut cluster = Cluster::start_with("starting-leader", options);
+    cluster.create_on_nodes("t", &[&[5, 4, 1]], &[]);
+    cluster.fill("t", 0, 3, 10);
+    [1, 2, 3, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.spawn(5);
+    // Leadership would return to the preferred replica after five seconds.
+    std::thread::sleep(Duration::from_secs(9));
+    eventually("node 4 leads", FORMATION_TIMEOUT, || {
+        list_offset(&mut cluster.connect(4), "t", 0, -1) == (0, 3)
+    });
+}

@@ -1,0 +1,175 @@
+//! Transactions meet recovered or repaired coordinators, and partitions that have lost their markers.
+
+use super::recoveries::recover_on_node_3;
+use super::*;
+
+/// Starts a cluster whose only transaction coordinator is on these nodes.
+fn start_with_coordinator(name: &str, nodes: &[i32]) -> Cluster {
+    let mut cluster =
+        Cluster::start_with(name, Options::five_nodes().kafka("transaction.state.log.num.partitions", "1"));
+    find_coordinator(&mut cluster.connect(1), 1, "mover");
+    cluster.reassign("__transaction_state", nodes);
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
+            && cluster.replicas("__transaction_state", 0) == nodes
+    });
+    cluster
+}
+
+fn start_producer(cluster: &mut Cluster) -> (i64, i16) {
+    cluster.start_transactional_producer("mover")
+}
+
+#[test]
+fn a_recovered_transaction_coordinator_gives_out_no_epoch_again() {
+    let _machine = lock::machine_shared();
+    for is_offline in [false, true] {
+        let mut cluster = start_with_coordinator("recovered-epochs", &[3, 4, 5]);
+        let mut producers = vec![start_producer(&mut cluster)];
+        cluster.run_command("cluster move-leader __transaction_state 0 3");
+        cluster.stop(3);
+        producers.push(start_producer(&mut cluster));
+        if is_offline {
+            [1, 2, 4, 5].into_iter().for_each(|node| cluster.kill(node));
+            let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
+            program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(3)));
+            cluster.restart(3);
+        } else {
+            recover_on_node_3(&mut cluster, "__transaction_state");
+        }
+        let next = start_producer(&mut cluster);
+        assert!(producers.iter().all(|earlier| earlier.0 != next.0), "{next:?} follows {producers:?}");
+    }
+}
+
+#[test]
+fn a_repaired_transaction_coordinator_gives_out_no_epoch_again() {
+    let _machine = lock::machine_shared();
+    let options =
+        Options { shards: vec![4], ..Options::default() }.kafka("transaction.state.log.num.partitions", "1");
+    let mut cluster = Cluster::start_with("repaired-epochs", options);
+    find_coordinator(&mut cluster.connect(1), 1, "mover");
+    let earlier = start_producer(&mut cluster);
+    cluster.stop(1);
+    // Without its WAL, the node cannot know how much it has lost.
+    (1..4).for_each(|shard| fs::remove_dir_all(cluster.data_dir(1).join(format!("wal/{shard}"))).unwrap());
+    repair_log(&cluster, 1);
+    assert!(cluster.data_dir(1).join("repaired.__transaction_state-0").exists());
+    cluster.restart(1);
+    let next = start_producer(&mut cluster);
+    assert_ne!(next.0, earlier.0);
+    cluster.stop(1);
+    cluster.restart(1);
+    assert_eq!(start_producer(&mut cluster), (next.0, next.1 + 1), "the loss is announced once");
+}
+
+#[test]
+fn a_recovered_transaction_coordinator_commits_no_transaction_that_it_may_not_know_whole() {
+    let _machine = lock::machine_shared();
+    // The surviving copy has the previous transaction of the same epoch, or only the first partition of this one.
+    for (transaction_version, is_first_committed) in [(1, true), (2, false)] {
+        let mut cluster = start_with_coordinator("recovered-commit", &[3, 4, 5]);
+        for topic in ["t", "u"] {
+            cluster.create_on_nodes(topic, &[&[1]], &[]);
+        }
+        let start = |cluster: &mut Cluster| {
+            let (producer_id, epoch) = start_producer(cluster);
+            let (transactional_id, sequences) = ("mover".to_owned(), HashMap::new());
+            let connection = cluster.connect(1);
+            TransactionalProducer {
+                connection,
+                transactional_id,
+                producer_id,
+                epoch,
+                transaction_version,
+                sequences,
+            }
+        };
+        let produce = |cluster: &mut Cluster, producer: &mut TransactionalProducer, topic| {
+            cluster.wait("the record is accepted", FORMATION_TIMEOUT, |cluster| {
+                if transaction_version == 1 {
+                    for node in cluster.running_ids() {
+                        producer.connection = cluster.connect(node);
+                        producer.add_partition(topic);
+                    }
+                }
+                producer.connection = cluster.connect(1);
+                producer.produce(topic, "a") == 0
+            });
+        };
+        let commit = |cluster: &mut Cluster, producer: &mut TransactionalProducer| {
+            let mut error = 0;
+            cluster.wait("a coordinator responds", FORMATION_TIMEOUT, |cluster| {
+                cluster.running_ids().into_iter().any(|node| {
+                    producer.connection = cluster.connect(node);
+                    error = producer.end_transaction(true);
+                    [0, ErrorCode::ProducerFenced.code(), ErrorCode::InvalidProducerEpoch.code()]
+                        .contains(&error)
+                })
+            });
+            error
+        };
+        let mut producer = start(&mut cluster);
+        produce(&mut cluster, &mut producer, "t");
+        if is_first_committed {
+            assert_eq!(commit(&mut cluster, &mut producer), 0);
+        }
+        cluster.run_command("cluster move-leader __transaction_state 0 3");
+        cluster.stop(3);
+        produce(&mut cluster, &mut producer, "u");
+        recover_on_node_3(&mut cluster, "__transaction_state");
+        assert_ne!(commit(&mut cluster, &mut producer), 0, "version {transaction_version}");
+        let mut successor = start(&mut cluster);
+        produce(&mut cluster, &mut successor, "t");
+        assert_eq!(commit(&mut cluster, &mut successor), 0);
+    }
+}
+
+#[test]
+fn the_next_transaction_does_not_commit_records_whose_abort_marker_was_lost() {
+    [true, false].into_iter().for_each(lose_an_abort_marker);
+}
+
+/// The next transaction writes its record after the recovery, or before it and so only to the lost replicas.
+fn lose_an_abort_marker(writes_after_recovery: bool) {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_with_coordinator("lost-marker", &[1, 2, 3]);
+    cluster.run_command("cluster move-leader __transaction_state 0 1");
+    cluster.create_on_nodes("t", &[&[3, 4, 5]], &[]);
+    let (producer_id, epoch) = start_producer(&mut cluster);
+    let mut producer = TransactionalProducer {
+        connection: cluster.connect(1),
+        transactional_id: "mover".to_owned(),
+        producer_id,
+        epoch,
+        transaction_version: 2,
+        sequences: HashMap::new(),
+    };
+    let produce = |cluster: &mut Cluster, producer: &mut TransactionalProducer, value| {
+        cluster.wait("the record is accepted", FORMATION_TIMEOUT, |cluster| {
+            cluster.running_ids().into_iter().any(|node| {
+                producer.connection = cluster.connect(node);
+                producer.produce("t", value) == 0
+            })
+        });
+        producer.connection = cluster.connect(1);
+    };
+    produce(&mut cluster, &mut producer, "aborted");
+    cluster.run_command("cluster move-leader t 0 3");
+    cluster.stop(3);
+    assert_eq!(producer.end_transaction(false), 0);
+    // A new producer starts only once the marker is written.
+    (producer.producer_id, producer.epoch) = start_producer(&mut cluster);
+    if !writes_after_recovery {
+        produce(&mut cluster, &mut producer, "lost");
+    }
+    recover_on_node_3(&mut cluster, "t");
+    if writes_after_recovery {
+        produce(&mut cluster, &mut producer, "committed");
+    }
+    assert_eq!(producer.end_transaction(true), 0);
+    start_producer(&mut cluster);
+    cluster.run_command("cluster move-leader t 0 3");
+    let (stable_offset, _, aborted) = fetch(&mut cluster.connect(3), "t", 0, 0);
+    assert_eq!((stable_offset, aborted), (if writes_after_recovery { 4 } else { 2 }, vec![0]));
+}
