@@ -243,6 +243,11 @@ impl Shard {
     }
 
     fn on_replica_recovered(&mut self, group: RaftGroupId) {
+        // The new configuration has the index of the last entry that was kept.
+        let last_index = self.context.driver.state(group).map(|state| state.configuration_index);
+        if let Some((partition, last_index)) = self.context.partitions.get_mut(&group).zip(last_index) {
+            partition.continue_list_after(last_index);
+        }
         self.configure_replica(group);
         self.context.report_unreachable(group, &[]);
         if let Some(partition) = self.context.partitions.get(&group) {

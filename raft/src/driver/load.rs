@@ -4,6 +4,7 @@ use bytes::Bytes;
 use chronik_wal::entry::{FlushPoint, GroupState, HardState, LogEntry, LogSink, LogStart};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tail::{LogPosition, Tail};
+use chronik_wal::tiered::Checkpoint;
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 use protobuf::Message as _;
 use raft::eraftpb::ConfState;
@@ -174,6 +175,12 @@ impl Driver {
             configuration: encode_configuration(&configuration),
             // This configuration supersedes all membership changes in the log, committed or not.
             configuration_index: tail.last_index(),
+            snapshot_data: Checkpoint::for_shorter_log(
+                &state.snapshot_data,
+                state.log_start.index,
+                tail.last_index(),
+            )
+            .unwrap_or_else(|| state.snapshot_data.clone()),
             ..state
         };
         wal.put_state(id, &state);

@@ -47,6 +47,24 @@ impl Checkpoint {
         out.into()
     }
 
+    /// Returns the snapshot data for a log that continues after `last_index` as the only copy, if `data` is from a later entry
+    /// that a recovery or a repair has given up. New records would otherwise get offsets that count as uploaded, and be replaced
+    /// by the objects' records. The leader therefore first copies those from the objects. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_shorter_log(data: &[u8], start_index: RaftIndex, last_index: RaftIndex) -> Option<Bytes> {
+        let last_index = last_index.max(start_index);
+        let (checkpoint, producers) = Self::split(data).ok()?;
+        let mut checkpoint = checkpoint.filter(|checkpoint| checkpoint.index > last_index)?;
+        if start_index == RaftIndex(0) {
+            // New replicas get no snapshot of such a log, so all must derive the list from its entries.
+            return Some(Bytes::copy_from_slice(producers));
+        }
+        checkpoint.index = last_index;
+        checkpoint.list.replay_to_end();
+        Some(checkpoint.encode_with_producer_state(producers))
+    }
+
     /// Splits a partition's snapshot data into its checkpoint, if it has one, and its producer state.
     ///
     /// # Errors

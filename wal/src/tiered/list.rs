@@ -55,6 +55,12 @@ impl ObjectList {
         self.replay_end
     }
 
+    /// Makes the leader copy the records from its log's end to the tiered end. Internal.
+    #[doc(hidden)]
+    pub fn replay_to_end(&mut self) {
+        self.replay_end = self.end;
+    }
+
     /// Returns whether the list reaches as far as every list that was cleared before it.
     #[must_use]
     pub fn covers_cleared_offsets(&self) -> bool {

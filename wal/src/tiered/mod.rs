@@ -59,7 +59,7 @@ pub use history::{History, backup_order};
 pub use key::{Directory, Garbage, ObjectId, ObjectKey};
 pub use list::ObjectList;
 pub use listing::{Listing, ReadFooter};
-pub use replay::batches_to_replay;
+pub use replay::{batches_to_continue, batches_to_replay};
 pub use restore::RestorePoint;
 pub use row::Row;
 pub use store::{Selection, Selector, StoreError, StoreRequest, StoreResponse};

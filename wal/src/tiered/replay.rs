@@ -28,6 +28,22 @@ pub fn batches_to_replay(
     aborted: &[AbortedTransaction],
     epoch: LeaderEpoch,
 ) -> Result<Vec<Bytes>, BatchError> {
+    batches_to_continue(data, offsets, aborted, epoch, |_| false)
+}
+
+/// Like [`batches_to_replay`], for a log that has the beginning of some transactions. The markers of the producers for which
+/// `is_open` returns true are kept, so that those transactions end as they did. Internal.
+///
+/// # Errors
+/// If a batch is invalid.
+#[doc(hidden)]
+pub fn batches_to_continue(
+    data: &[u8],
+    offsets: Range<KafkaOffset>,
+    aborted: &[AbortedTransaction],
+    epoch: LeaderEpoch,
+    is_open: impl Fn(i64) -> bool,
+) -> Result<Vec<Bytes>, BatchError> {
     let by_producer: BTreeMap<_, _> = aborted
         .iter()
         .map(|transaction| ((transaction.producer_id, transaction.first_offset), transaction.last_offset))
@@ -41,6 +57,9 @@ pub fn batches_to_replay(
     let mut log = RestoredLog { batches: Vec::new(), next_offset: offsets.start, epoch };
     for found in batches(data) {
         let (info, batch) = found?;
+        if info.is_control() && info.base_offset >= log.next_offset && is_open(info.producer_id) {
+            log.push(batch.to_vec(), info.base_offset..info.next_offset());
+        }
         if info.is_control() || info.is_without_records() || is_aborted(&info) {
             continue;
         }

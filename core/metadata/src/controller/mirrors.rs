@@ -363,7 +363,7 @@ fn update(
         commands.push(Command::ChangeConfigs { scope: ConfigScope::Topic(id), changes });
     }
     if topic.partitions > count {
-        let replicas = existing.partitions.first().map_or(1, |partition| partition.target().len());
+        let replicas = draft.state.replication_factor(existing);
         let assignments = Placer::new(draft, context.snapshot, Some(existing))
             .assign_automatically(topic.partitions - count, replicas);
         let (first, partitions) =

@@ -128,6 +128,7 @@ fn plan_topic(
         request,
         topic,
         added_count,
+        draft.state.replication_factor(topic),
         Placer::new(draft, context.snapshot, Some(topic)),
     )?;
     Ok(Some(Command::AddPartitions { id: topic.id, first: current_count, partitions }))
@@ -137,9 +138,9 @@ fn assign_new_partitions(
     request: &CreatePartitionsTopic,
     topic: &Topic,
     added_count: usize,
+    replication_factor: usize,
     mut placer: Placer<'_>,
 ) -> Result<Vec<PartitionAssignment>, EntryError> {
-    let replication_factor = topic.partitions.first().map_or(1, |partition| partition.replicas.len());
     let Some(assignments) = &request.assignments else {
         return placer.assign_automatically(added_count, replication_factor);
     };

@@ -23,7 +23,7 @@ use crate::balancer::PartitionKey;
 use crate::command::{Command, Replica};
 use crate::controller::restore::PRODUCER_IDS_SKIPPED;
 use crate::names::{SCHEMAS, SHARE_STATE, TRANSACTION_STATE};
-use crate::state::{Broker, MetadataState};
+use crate::state::{Broker, MetadataState, Topic};
 
 const DIRECTORY: &str = "directory.";
 const RECOVERY: &str = "recovery.";
@@ -194,6 +194,14 @@ impl MetadataState {
 
     fn directory_feature(&self, node: NodeId) -> Option<&str> {
         self.features_with_prefix(format!("{DIRECTORY}{node}.")).next().map(|(feature, _)| feature)
+    }
+
+    /// Returns the number of replicas for a topic's new partitions: what its first one has once it is moved or recovered.
+    pub(crate) fn replication_factor(&self, topic: &Topic) -> usize {
+        match self.recovery(PartitionKey(topic.id, 0)).filter(|recovery| !recovery.is_at_last_step()) {
+            Some(recovery) => recovery.nodes.len(),
+            None => topic.partitions.first().map_or(1, |partition| partition.target().len()),
+        }
     }
 
     /// Returns whether a node has had replicas in an earlier data directory.

@@ -159,6 +159,15 @@ impl Partition {
         Ok(data.slice_ref(producers))
     }
 
+    /// Does to the list in memory what [`Checkpoint::for_shorter_log`] does to the stored one. Internal.
+    #[doc(hidden)]
+    pub fn continue_list_after(&mut self, last_index: RaftIndex) {
+        if let Some(tiered) = self.tiered.as_mut().filter(|tiered| tiered.index > last_index) {
+            tiered.index = last_index;
+            tiered.list.replay_to_end();
+        }
+    }
+
     /// Applies the entries in the partition's files that the stored list lacks. Called at startup, because
     /// Raft does not return those entries again.
     pub fn replay_tiered(&mut self) {

@@ -10,7 +10,7 @@ use chronik_wal::entry::{GroupState, LogEntry, LogSink, LogStart};
 use chronik_wal::partition::{FileDone, PartitionLog, ReplacedReplicaDir};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::recovery::{Recovered, RecoveredGroup};
-use chronik_wal::tiered::FormatError;
+use chronik_wal::tiered::{Checkpoint, FormatError};
 
 use super::files::{OpenFailure, entries_if_small, is_sole_voter, open_group};
 use super::{CorruptReplica, OpenError, ShardParams};
@@ -148,7 +148,14 @@ impl Shard {
             &mut loader.tail_bytes,
         )?
         .fit_to_budget(disk, &policy, &mut loader.recovery_bytes)?;
-        let (name, state) = (topics::partition_name(topic, partition_index as i32), opened.state);
+        let (name, mut state) = (topics::partition_name(topic, partition_index as i32), opened.state);
+        let last_index = opened.entries.last().map_or(opened.files.written().index, |entry| entry.index);
+        // `log repair` or `cluster recover` may have left a log that ends before its object list.
+        let shortened = Checkpoint::for_shorter_log(&state.snapshot_data, state.log_start.index, last_index);
+        if let Some(data) = shortened.filter(|_| is_sole_voter(&state)) {
+            state.snapshot_data = data;
+            context.wal.put_state(group, &state);
+        }
         let log_end = opened.entries.last().map_or(opened.files.written().next_offset, LogEntry::next_offset);
         let mut partition =
             Partition::recovered(name, group, topic.config.clone(), opened.files, &state, &context.config);
@@ -171,7 +178,9 @@ impl Shard {
             limits,
             loader.params.wall_ms,
         )?;
-        if is_sole_voter(&state) {
+        let is_recovered =
+            context.snapshot.awaited_recovery(PartitionKey(topic.id, partition_index as i32)).is_some();
+        if is_sole_voter(&state) || is_recovered {
             // A producer snapshot beyond the log end covers entries that a repair discarded. No other replica can
             // restore them, so remove such snapshots.
             partition.files.remove_snapshots_above(disk, log_end)?;

@@ -170,9 +170,7 @@ impl ShardContext {
         };
         self.record_store_failure(group, "read an object", &error);
         if error == StoreError::NotFound {
-            if self.partitions.get(&group).is_some_and(|partition| partition.is_being_restored()) {
-                self.remote.missing_backups.insert(group);
-            }
+            self.record_lost_object(group);
             return Err(true);
         }
         let (now_ms, failure_ms) =
@@ -195,6 +193,13 @@ impl ShardContext {
             "read an object",
             &StoreError::Failed(format!("{object} is corrupt: {error}")),
         );
+        self.record_lost_object(group);
         Content::Failed(true)
+    }
+
+    fn record_lost_object(&mut self, group: RaftGroupId) {
+        if self.partitions.get(&group).is_some_and(|partition| partition.is_being_restored()) {
+            self.remote.missing_backups.insert(group);
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Fills a restored compacted partition from its backup. Runs on the leader's shard.
+//! Fills a partition's log from its objects: a restored compacted one, or one that a recovery or a repair has left shorter
+//! than its object list. Runs on the leader's shard.
 //!
 //! A compacted log must be on disk as a whole, so the leader appends the records of the objects again, at
 //! their old offsets. It always continues at the end of its log, so a new leader needs no other state.
@@ -10,13 +11,14 @@ use bytes::Bytes;
 use chronik_core_metadata::membership::TERM_INCREASE;
 use chronik_raft::driver::Proposal;
 use chronik_wal::entry::EntryKind;
-use chronik_wal::tiered::{ObjectId, StoreError, batches_to_replay};
+use chronik_wal::tiered::{ObjectId, Row, StoreError, batches_to_continue, batches_to_replay};
 use chronik_wal::types::{RaftGroupId, Term};
 
 use crate::context::ShardContext;
 
 /// Ends the restore of a recovered partition that starts empty or whose backup is gone, by covering the rest with empty
-/// batches. A new replica starts from the restored objects, however outdated they are. Returns the newest of them.
+/// batches. A new replica starts from the restored objects, however outdated they are. Any other replay skips only
+/// the row of an object that is missing or corrupt. Returns the newest object.
 pub(super) fn skip_missing_backup(
     context: &mut ShardContext,
     group: RaftGroupId,
@@ -25,19 +27,22 @@ pub(super) fn skip_missing_backup(
     let is_missing = context.remote.missing_backups.remove(&group);
     let partition = context.partitions.get(&group)?;
     let (list, from) = (partition.objects()?, context.driver.log_end_offset(group)?);
-    let restored_term =
-        context.snapshot.store.restored.get(&partition.name.topic_id)?.origins.last()?.below_term;
-    // Only a recovery accepts that loss.
-    let is_recovered = term.0 >= restored_term.0 + TERM_INCREASE;
-    if !is_recovered || !is_missing && from > partition.log_start {
-        return None;
-    }
-    let (last, batches) =
-        (list.last(), batches_to_replay(&[], from..list.replay_end(), &[], term.leader_epoch()).ok()?);
+    let restored = context.snapshot.store.restored.get(&partition.name.topic_id);
+    let restored_term = restored.and_then(|topic| topic.origins.last()).map(|origin| origin.below_term);
+    // Only a recovery or a repair accepts that loss. A partition that has uploaded objects itself replays for no other reason.
+    let end = match restored_term.filter(|restored| list.last().term <= *restored) {
+        Some(restored) => (term.0 >= restored.0 + TERM_INCREASE
+            && (is_missing || from <= partition.log_start))
+            .then(|| list.replay_end())?,
+        None => {
+            list.rows().iter().map(Row::next).find(|end| is_missing && *end > from)?.min(list.replay_end())
+        }
+    };
+    let (last, batches) = (list.last(), batches_to_replay(&[], from..end, &[], term.leader_epoch()).ok()?);
     tracing::warn!(
         topic = &*partition.name.topic,
         partition = partition.name.index,
-        "this recovered partition continues without the objects from which it was once restored"
+        "this recovered or repaired partition continues without the records of objects that are missing or corrupt"
     );
     propose_all(context, group, batches);
     Some(last)
@@ -55,6 +60,11 @@ pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, 
     if from >= end {
         return;
     }
+    let deleted = from..context.partitions[&group].log_start.min(end);
+    if !deleted.is_empty() {
+        let batches = batches_to_replay(&[], deleted, &[], term.leader_epoch());
+        return propose_all(context, group, batches.unwrap_or_default());
+    }
     let Ok(read) = context.read_remote(group, from, end, usize::MAX, true) else { return };
     let bytes = read.data.len();
     let has_capacity = context.has_capacity(bytes as u64)
@@ -62,16 +72,18 @@ pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, 
     if !has_capacity || !context.has_space_to_produce() || context.lacks_space_for(group) {
         return;
     }
-    let batches = match batches_to_replay(&read.data, from..read.next, &read.aborted, term.leader_epoch()) {
-        Ok(batches) => batches,
-        Err(error) => {
-            return context.record_store_failure(
-                group,
-                "restore a batch",
-                &StoreError::Failed(error.to_string()),
-            );
-        }
-    };
+    let is_open = |producer_id| context.partitions[&group].producers.is_in_transaction(producer_id);
+    let batches =
+        match batches_to_continue(&read.data, from..read.next, &read.aborted, term.leader_epoch(), is_open) {
+            Ok(batches) => batches,
+            Err(error) => {
+                return context.record_store_failure(
+                    group,
+                    "restore a batch",
+                    &StoreError::Failed(error.to_string()),
+                );
+            }
+        };
     propose_all(context, group, batches);
 }
 

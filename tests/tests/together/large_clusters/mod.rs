@@ -6,6 +6,7 @@ mod given_up;
 mod recovered_transactions;
 mod recoveries;
 mod repairs;
+mod tiered_logs;
 
 use std::collections::HashMap;
 use std::fs;

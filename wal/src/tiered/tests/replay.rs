@@ -28,4 +28,12 @@ fn the_offsets_are_covered_without_aborted_records_markers_or_producers() {
         found.iter().map(|info| (info.base_offset.0, info.next_offset().0, info.is_without_records()));
     assert_eq!(ranges.collect::<Vec<_>>(), [(1, 2, false), (2, 9, true), (9, 11, false), (11, 13, true)]);
     assert!(found.iter().all(|info| info.producer_id == -1 && !info.is_transactional()));
+
+    // A log that has the beginning of the transaction also gets its marker.
+    let offsets = KafkaOffset(4)..KafkaOffset(6);
+    let log =
+        batches_to_continue(&data[2], offsets, &aborted, LeaderEpoch(8), |id| id == 7).unwrap().concat();
+    let markers =
+        batches(&log).map(|found| found.unwrap().0).map(|info| (info.producer_id, info.is_control()));
+    assert_eq!(Vec::from_iter(markers), [(7, true)]);
 }

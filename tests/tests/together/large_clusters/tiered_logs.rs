@@ -1,0 +1,75 @@
+//! A recovery or a repair leaves a tiered log that ends before its object list: new records never get the objects' offsets.
+
+use tempfile::TempDir;
+
+use super::*;
+
+/// Creates `t` on node 4 with eight uploaded records, each in a segment of its own. The first two are only in the store.
+fn start_tiered(name: &str) -> (Cluster, TempDir) {
+    let bucket = paths::scratch(&format!("{name}-bucket"));
+    let mut options = Options::five_nodes()
+        .kafka("log.retention.check.interval.ms", "200")
+        .kafka("follower.replication.throttled.rate", "10000");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with(name, options);
+    let configs = [
+        SMALL_SEGMENTS[0],
+        ("remote.storage.enable", "true"),
+        ("file.delete.delay.ms", "0"),
+        ("follower.replication.throttled.replicas", "*"),
+    ];
+    cluster.create_on_nodes("t", &[&[4]], &configs);
+    (0..8).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    cluster.wait("all records are uploaded", FORMATION_TIMEOUT, |cluster| {
+        list_offset(&mut cluster.connect(4), "t", 0, -5) == (0, 7)
+    });
+    cluster.run_command("topic alter t --config local.retention.bytes=3500000");
+    cluster.wait("the oldest segments are deleted", FORMATION_TIMEOUT, |cluster| {
+        !segment(cluster, 4, 1).exists()
+    });
+    (cluster, bucket)
+}
+
+fn segment(cluster: &Cluster, node: i32, offset: i64) -> PathBuf {
+    cluster.data_dir(node).join(format!("data/t-0/{offset:020}.log"))
+}
+
+/// Writes three records, and checks that they are still there once the store has to serve them, and after a restart.
+fn check_new_records(cluster: &mut Cluster, leader: i32) {
+    cluster.fill("t", 0, 3, 10);
+    cluster.stop(leader);
+    cluster.restart(leader);
+    cluster.run_command("topic alter t --config local.retention.ms=1");
+    wait_until_remote(&mut cluster.connect(leader), "t", 0);
+    let values = cluster.run_command("consume t --from beginning --until-end --format %s");
+    let is_new = Vec::from_iter(values.lines().map(|value| value.len() < 100));
+    assert_eq!(is_new, [[false; 8].as_slice(), &[true; 3]].concat());
+}
+
+#[test]
+fn a_copy_that_was_catching_up_continues_after_the_objects_that_it_lists() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, _bucket) = start_tiered("tiered-learner");
+    cluster.reassign("t", &[1]);
+    cluster.wait("the copy has begun", FORMATION_TIMEOUT, |cluster| segment(cluster, 1, 2).exists());
+    cluster.kill(4);
+    assert!(!segment(&cluster, 1, 7).exists());
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 4 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    check_new_records(&mut cluster, 1);
+}
+
+#[test]
+fn a_log_that_a_repair_has_cut_continues_after_the_objects_that_it_lists() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, _bucket) = start_tiered("tiered-repair");
+    cluster.stop(4);
+    fs::remove_file(segment(&cluster, 4, 4)).unwrap();
+    repair_log(&cluster, 4);
+    cluster.restart(4);
+    check_new_records(&mut cluster, 4);
+}
