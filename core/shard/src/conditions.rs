@@ -93,6 +93,13 @@ impl Shard {
                     "partitions led by this node reject records, because it was paused and has not reached a controller",
                 );
             }
+            if partition.is_being_restored() {
+                add(
+                    Kind::PartitionsOffline,
+                    group,
+                    "partitions led by this node serve no client until they have copied their records from the object store",
+                );
+            }
             if context.needs_hung_disk(group) {
                 add(
                     Kind::PartitionsOffline,

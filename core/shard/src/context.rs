@@ -75,6 +75,8 @@ pub(crate) struct ShardContext {
     /// Partitions of this shard whose log is corrupt. They are not served.
     pub(super) corrupt: BTreeMap<RaftGroupId, CorruptReplica>,
     pub(super) lost_files: BTreeMap<RaftGroupId, LostFiles>,
+    /// The nodes whose place an empty directory has asked to take: the incarnation that was registered then, and the time.
+    pub(super) contested_nodes: BTreeMap<NodeId, (uuid::Uuid, u64)>,
     /// The partitions whose Raft groups belong to this shard, whether or not this node has a replica.
     pub(super) partition_keys: BTreeMap<RaftGroupId, PartitionKey>,
     pub(super) retained_replica_checks: RetainedReplicaChecks,

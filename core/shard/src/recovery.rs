@@ -21,6 +21,9 @@ use crate::{Shard, Timer};
 /// Interval at which a chosen replica checks whether its last writes as an earlier member are durable.
 const RETRY_MS: u64 = 50;
 
+/// Time after which the request of an empty directory can no longer take effect.
+const CONTESTED_MS: u64 = 60_000;
+
 /// Returns whether a replica's topic is compacted, or was when any of its segments was written.
 pub(crate) fn may_be_compacted(partition: &Partition) -> bool {
     partition.is_compacted() || partition.files.may_have_gaps()
@@ -38,6 +41,16 @@ impl ShardContext {
         // A partition that starts empty on this node replaces what the node has.
         let is_listed = is_local(peer) || recovery.source == Some(peer);
         peer < recovery.peer && is_listed && (recovery.source.is_some() || !is_local(recovery.peer))
+    }
+
+    /// Returns whether a node's replicas may be lost without this shard knowing yet. It has told the controller that its partitions
+    /// do not need them, so no membership change may rely on them, even if the old disk has returned, until the node has registered.
+    pub(crate) fn is_contested(&self, node: NodeId) -> bool {
+        self.contested_nodes.get(&node).zip(self.snapshot.brokers.get(&node)).is_some_and(
+            |((incarnation, at_ms), broker)| {
+                broker.incarnation == *incarnation && self.now.mono_ms < at_ms + CONTESTED_MS
+            },
+        )
     }
 
     /// Returns the replica that this shard keeps of a partition, which during a recovery need not be assigned.
@@ -164,6 +177,12 @@ impl Shard {
             // A directory that is not the registered one cannot speak for the node's replicas.
             ReplicaMessage::Describe { .. } if !self.context.is_registered(&self.context.snapshot) => {}
             ReplicaMessage::Describe { inspection, without } => {
+                let context = &mut self.context;
+                if let Some((node, broker)) =
+                    without.and_then(|node| context.snapshot.brokers.get_key_value(&node))
+                {
+                    context.contested_nodes.insert(*node, (broker.incarnation, context.now.mono_ms));
+                }
                 let mut status = self.context.replica_status(group, without);
                 if let ReplicaStatus::Intact(report) = &mut status {
                     report.is_unrepairable_choice = self.storage.repairs.has_unrepairable_segment(group)

@@ -16,7 +16,9 @@ use bytes::BytesMut;
 use chronik_net::codec::{
     ApiKey, ApiVersionsResponse, DecodeError, EncodeError, ErrorCode, FinalizedFeature, Request,
     RequestHeader, Response, ResponseFrame, StrBytes, SupportedFeature, decode_request, encode_response,
+    encode_response_in_steps,
 };
+use chronik_net::rt::executor::yield_now;
 use chronik_net_client::connection::CLIENT_ID;
 
 use super::authorization::{self, AuthorizationResult};
@@ -307,7 +309,8 @@ fn start_slow_path(
             change.audit(&context.security.audit, &reply);
         }
         meter.set_throttle(&mut reply);
-        frame(encode_response(&header, authorization::merge_response(&access, reply, rejected)))
+        let response = authorization::merge_response(&access, reply, rejected);
+        frame(encode_response_in_steps(&header, response, yield_now).await)
     })
 }
 

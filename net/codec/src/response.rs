@@ -176,6 +176,36 @@ pub fn encode_response(header: &RequestHeader, response: Response) -> Result<Res
     encode_body(header, response)
 }
 
+/// Like [`encode_response`], but calls `pause` between the parts of a response that may describe thousands of topics. Internal.
+///
+/// # Errors
+/// If the response cannot be encoded in the request's version.
+#[doc(hidden)]
+pub async fn encode_response_in_steps(
+    header: &RequestHeader,
+    response: Response,
+    pause: impl AsyncFn(),
+) -> Result<ResponseFrame, EncodeError> {
+    const RESOURCES_PER_STEP: usize = 64;
+    let configs = match response {
+        Response::DescribeConfigs(configs) if header.api == crate::ApiKey::DescribeConfigs => configs,
+        other => return encode_response(header, other),
+    };
+    let (api, version) = (header.api.name(), header.api_version);
+    let mut writer = header.response_writer(0);
+    writer.i32(configs.throttle_time_ms);
+    writer.length(configs.results.len());
+    for (count, result) in (1..).zip(configs.results) {
+        let encoded = result.encode(writer.buffer_mut(), version);
+        encoded.map_err(|error| EncodeError::Refused { api, version, reason: error.to_string() })?;
+        if count % RESOURCES_PER_STEP == 0 {
+            pause().await;
+        }
+    }
+    writer.end_struct();
+    writer.finish()
+}
+
 fn encode_with_kafka_protocol<M: Encodable>(
     header: &RequestHeader,
     message: &M,

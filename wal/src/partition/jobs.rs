@@ -168,10 +168,18 @@ impl FileJob {
             Work::Verify { view, from, max_bytes } => FileDone::Read(view.verify(disk, from, max_bytes)),
             Work::Entries { view, from, max_bytes } => FileDone::Entries(view.entries(disk, from, max_bytes)),
             Work::OffsetForTimestamp { views, timestamp, from, up_to, unwritten: (since_ms, batches) } => {
-                let find =
-                    |batch: &bytes::Bytes| crate::records::find_timestamp(batch, since_ms, from).ok()?;
+                // Passing over a batch that cannot be searched would return a later offset.
+                let find = |batch: &bytes::Bytes| {
+                    let found = crate::records::find_timestamp(batch, since_ms, from).transpose()?;
+                    Some(found.map_err(|error| FilesError::Read {
+                        path: "a batch in memory or in the object store".into(),
+                        source: Arc::new(std::io::Error::other(error.to_string())),
+                    }))
+                };
                 let in_files = offset_for_timestamp(disk, &views, timestamp, from, up_to);
-                FileDone::FoundTime(in_files.map(|found| found.or_else(|| batches.iter().find_map(find))))
+                FileDone::FoundTime(
+                    in_files.transpose().or_else(|| batches.iter().find_map(find)).transpose(),
+                )
             }
         }
     }

@@ -202,7 +202,7 @@ impl ClientRequests {
     ) {
         let FileDone::FoundTime(result) = done else { return };
         let query = self.offset_requests.get(&request).and_then(|p| p.queries.get(item).copied());
-        if self.on_batch_searched(context, (request, item), query, result.as_ref().ok().copied().flatten()) {
+        if self.on_batch_searched(context, (request, item), query, &result) {
             return;
         }
         let Some(query) = query else { return };

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chronik_net_codec::ErrorCode;
-use chronik_wal::partition::FileJob;
+use chronik_wal::partition::{FileJob, FilesError};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::ClientRequests;
@@ -94,17 +94,22 @@ impl ClientRequests {
         context: &mut ShardContext,
         (request, item): (u64, usize),
         query: Option<OffsetQuery>,
-        found: Option<(KafkaOffset, i64)>,
+        result: &Result<Option<(KafkaOffset, i64)>, FilesError>,
     ) -> bool {
         let Some(next) = self.batch_searches.running.remove(&(request, item)) else { return false };
-        match query.zip(found) {
-            Some((query, record)) => self.complete_search(
+        match (query, result) {
+            (Some(query), &Ok(Some(record))) => self.complete_search(
                 context,
                 request,
                 item,
                 Some(outcome_if_visible(context, &query, record)),
             ),
-            None => self.search_again(context, request, item, next),
+            (_, Err(error)) => {
+                tracing::error!(%error, "searching an object by time failed");
+                let outcome = OffsetOutcome::rejected(ErrorCode::KafkaStorageError);
+                self.complete_search(context, request, item, Some(outcome))
+            }
+            (_, Ok(_)) => self.search_again(context, request, item, next),
         }
         while self.batch_searches.running.len() < BATCH_SEARCHES_MAX
             && let Some(key) = self.batch_searches.queued.pop_front()

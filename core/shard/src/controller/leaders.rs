@@ -258,14 +258,22 @@ impl ControllerHost {
         self.leaders.down_since.retain(|node, _| brokers.contains(node));
         // An older version announces nothing after it has joined, unless it leads a partition.
         self.leaders.empty_nodes.retain(|_, asked_ms| *asked_ms + ANNOUNCE_ALL_EVERY_MS > now_ms);
-        self.builder.set_broker_reachable(context.node, !context.health.of(context.node).is_self_fenced);
+        // After RemoveRaftVoter, a broker gets no more metadata. It must be given neither clients nor partitions.
+        let voters = self.state.metadata_replicas().target();
+        let has_left_quorum =
+            |node: NodeId| !voters.is_empty() && voters.iter().all(|voter| voter.node != node);
+        let is_self_fenced = context.health.of(context.node).is_self_fenced
+            || has_left_quorum(context.node) && self.state.brokers().contains_key(&context.node);
+        self.builder.set_broker_reachable(context.node, !is_self_fenced);
         self.builder.set_partial_network(
             context.health.of(context.node).impairment == Some(Impairment::PartialNetwork),
         );
         for node in brokers {
             if context.nodes_up.contains(&node) && !context.health.silent_nodes.contains(&node) {
                 self.leaders.down_since.remove(&node);
-                let is_fenced = context.health.of(node).is_self_fenced || self.leaders.is_empty_node(node);
+                let is_fenced = context.health.of(node).is_self_fenced
+                    || self.leaders.is_empty_node(node)
+                    || has_left_quorum(node);
                 self.builder.set_broker_reachable(node, !is_fenced);
                 continue;
             }

@@ -220,6 +220,7 @@ impl Shard {
             partitions: BTreeMap::new(),
             corrupt: BTreeMap::new(),
             lost_files: BTreeMap::new(),
+            contested_nodes: BTreeMap::new(),
             partition_keys,
             retained_replica_checks: Default::default(),
             repairing_learners: Default::default(),

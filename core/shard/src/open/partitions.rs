@@ -170,19 +170,19 @@ impl Shard {
             })?;
         partition.replay_tiered();
         let limits = producer_limits(&context.config);
+        // A producer snapshot beyond the log end covers entries that a repair discarded, and no other replica can restore them.
+        // It would show transactions as ended that are open in the log.
+        let key = PartitionKey(topic.id, partition_index as i32);
+        let is_only_copy = is_sole_voter(&state) || context.snapshot.awaited_recovery(key).is_some();
         partition.recover_producers(
             disk,
-            opened.snapshot,
+            opened.snapshot.filter(|snapshot| !is_only_copy || snapshot.offset <= log_end),
             &producers,
             log_end,
             limits,
             loader.params.wall_ms,
         )?;
-        let is_recovered =
-            context.snapshot.awaited_recovery(PartitionKey(topic.id, partition_index as i32)).is_some();
-        if is_sole_voter(&state) || is_recovered {
-            // A producer snapshot beyond the log end covers entries that a repair discarded. No other replica can
-            // restore them, so remove such snapshots.
+        if is_only_copy {
             partition.files.remove_snapshots_above(disk, log_end)?;
         }
         context.wal.restore_direct_writes(group, opened.direct_writes);

@@ -50,7 +50,11 @@ impl ShardContext {
     }
 
     /// Returns the narrowest known row that contains `offset`, or `None` at the tiered end.
-    fn row_at(&mut self, group: RaftGroupId, offset: KafkaOffset) -> Result<Option<Row>, RemoteReadError> {
+    pub(crate) fn row_at(
+        &mut self,
+        group: RaftGroupId,
+        offset: KafkaOffset,
+    ) -> Result<Option<Row>, RemoteReadError> {
         let lookup_key = self.cache_key(group, Kind::Footer, offset)?;
         let list = self.partitions[&group].objects();
         let Some(listed) = list.and_then(|list| Row::containing(list.rows(), offset)) else {

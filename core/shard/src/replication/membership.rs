@@ -280,7 +280,10 @@ impl Replication {
         let members = Members {
             own: state.peer,
             replaced: &partition.gone,
-            is_caught_up: |peer| context.driver.is_caught_up(group, peer),
+            is_caught_up: |peer| {
+                context.driver.is_caught_up(group, peer)
+                    && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
+            },
             may_add_learner: |peer| {
                 round.catching_up_counts[urgency] < CATCHING_UP_LEARNERS_MAX
                     // An empty directory that waits to take over is fenced. The learner would make it wait for ever.

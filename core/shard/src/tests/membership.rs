@@ -1,6 +1,7 @@
 //! Tests of adding and removing replicas while clients are active.
 
 use bytes::BytesMut;
+use chronik_core_metadata::membership::ReplicaMessage;
 use chronik_core_metadata::snapshot::PartitionView;
 use chronik_net_codec::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -479,4 +480,20 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     assert_ne!(peer_of(&cluster), Some(old_peer));
     cluster
         .wait_until("the new replica has caught up", |cluster| cluster.high_watermark(corrupt, group) == 10);
+}
+
+/// The controller may already have registered the empty directory, which the leader learns only later.
+#[test]
+fn a_shrink_does_not_rely_on_a_node_whose_place_an_empty_directory_has_asked_for() {
+    let mut cluster = Cluster::new();
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 3, &[]);
+    let leader = cluster.wait_for_leader(group);
+    let (contested, other) = (cluster.other_running_nodes(leader)[0], cluster.other_running_nodes(leader)[1]);
+    let request = ReplicaMessage::Describe { inspection: 1, without: Some(NodeId(contested)) };
+    cluster[leader].shard.on_replica_message(NodeId(other), group, request);
+    reassign(&mut cluster, &[leader, contested]);
+    cluster.advance(10_000);
+    assert_eq!(cluster[leader].shard.context.driver.configuration(group).unwrap().voters.len(), 3);
+    cluster.advance(60_000);
+    assert!(!partition_view(&cluster).is_reassigning());
 }

@@ -215,7 +215,9 @@ impl Tiering {
             ..LeaderState::default()
         });
         if context.partitions[&group].is_being_restored() {
-            if let Some(id) = replay::skip_missing_backup(context, group, term) {
+            if let Some(id) =
+                replay::skip_missing_backup(context, group, term, self.ownership_check.may_write())
+            {
                 return leader_state.retention.on_object_lost(id);
             }
             return replay::append_next_block(context, group, term);

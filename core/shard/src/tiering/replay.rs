@@ -11,37 +11,49 @@ use bytes::Bytes;
 use chronik_core_metadata::membership::TERM_INCREASE;
 use chronik_raft::driver::Proposal;
 use chronik_wal::entry::EntryKind;
-use chronik_wal::tiered::{ObjectId, Row, StoreError, batches_to_continue, batches_to_replay};
+use chronik_wal::tiered::{ObjectId, StoreError, batches_to_continue, batches_to_replay};
 use chronik_wal::types::{RaftGroupId, Term};
 
 use crate::context::ShardContext;
+use crate::remote::RemoteReadError;
 
 /// Ends the restore of a recovered partition that starts empty or whose backup is gone, by covering the rest with empty
 /// batches. A new replica starts from the restored objects, however outdated they are. Any other replay skips only
-/// the row of an object that is missing or corrupt. Returns the newest object.
+/// an object that is missing or corrupt, and only if `is_own_store` shows that the right store is mounted. Returns the newest object.
 pub(super) fn skip_missing_backup(
     context: &mut ShardContext,
     group: RaftGroupId,
     term: Term,
+    is_own_store: bool,
 ) -> Option<ObjectId> {
     let is_missing = context.remote.missing_backups.remove(&group);
     let partition = context.partitions.get(&group)?;
     let (list, from) = (partition.objects()?, context.driver.log_end_offset(group)?);
-    let restored = context.snapshot.store.restored.get(&partition.name.topic_id);
+    let (last, replay_end, name) = (list.last(), list.replay_end(), partition.name.clone());
+    let restored = context.snapshot.store.restored.get(&name.topic_id);
     let restored_term = restored.and_then(|topic| topic.origins.last()).map(|origin| origin.below_term);
     // Only a recovery or a repair accepts that loss. A partition that has uploaded objects itself replays for no other reason.
-    let end = match restored_term.filter(|restored| list.last().term <= *restored) {
+    let end = match restored_term.filter(|restored| last.term <= *restored) {
         Some(restored) => (term.0 >= restored.0 + TERM_INCREASE
             && (is_missing || from <= partition.log_start))
-            .then(|| list.replay_end())?,
+            .then_some(replay_end)?,
         None => {
-            list.rows().iter().map(Row::next).find(|end| is_missing && *end > from)?.min(list.replay_end())
+            // The failure may be that of a read-ahead.
+            let is_next_lost = is_missing
+                && is_own_store
+                && matches!(
+                    context.read_remote(group, from, replay_end, 0, true),
+                    Err(RemoteReadError::Failed)
+                );
+            is_next_lost.then(|| context.row_at(group, from))?.ok()??.next().min(replay_end)
         }
     };
-    let (last, batches) = (list.last(), batches_to_replay(&[], from..end, &[], term.leader_epoch()).ok()?);
+    let batches = batches_to_replay(&[], from..end, &[], term.leader_epoch()).ok()?;
     tracing::warn!(
-        topic = &*partition.name.topic,
-        partition = partition.name.index,
+        topic = &*name.topic,
+        partition = name.index,
+        from = from.0,
+        end = end.0,
         "this recovered or repaired partition continues without the records of objects that are missing or corrupt"
     );
     propose_all(context, group, batches);

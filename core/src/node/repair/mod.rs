@@ -38,6 +38,7 @@ use chronik_wal::partition::{FileCache, FileStore, FilesError, PartitionIdentity
 use chronik_wal::recovery::{EntryReader, Recovered, recover};
 use chronik_wal::reshard::{RepairedGroup, ReshardError, finish_switch, repair_wals};
 use chronik_wal::shard_wal::{WalConfig, WalError};
+use chronik_wal::tiered::Checkpoint;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
 use chronik_wal::write_cache::{cache_path, recover_with_cache};
 
@@ -394,6 +395,12 @@ impl<'a> Repair<'a> {
         let mut prefix =
             self.find_valid_prefix(config, partition_id, &recovered_group, reason.map(str::to_owned), peer)?;
         if prefix.state.log_start.index > recovered_group.state.unwrap_or_default().log_start.index {
+            // The producer state is that of the old start. Its open transactions may have ended in the lost segments, and would
+            // block `read_committed` consumers. One that is still open is found again by its later batches.
+            if let Ok((checkpoint, _)) = Checkpoint::split(&prefix.state.snapshot_data) {
+                prefix.state.snapshot_data =
+                    checkpoint.map(|one| one.encode_with_producer_state(&[])).unwrap_or_default();
+            }
             self.restore_object_list(config, partition_id, topic.config.tiering.is_enabled, &mut prefix)?;
         }
         Ok(Some(prefix))

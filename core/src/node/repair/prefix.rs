@@ -52,6 +52,8 @@ impl Repair<'_> {
         let state = recovered_group.state.clone().unwrap_or_else(|| GroupState {
             peer,
             configuration: sole_voter_configuration(peer),
+            // It supersedes all membership changes in the log, so this becomes the last index.
+            configuration_index: RaftIndex(u64::MAX),
             ..GroupState::default()
         });
         let mut corruption = reason;

@@ -96,7 +96,8 @@ impl fmt::Display for Report {
                 writeln!(
                     f,
                     "Repaired partitions: {count}. Start the node; consumers positioned beyond a new end \
-                     offset will detect the truncation."
+                     offset will detect the truncation. A transaction whose marker is lost blocks read_committed consumers: \
+                     find it with `kafka-transactions find-hanging`."
                 )
             }
             false => writeln!(

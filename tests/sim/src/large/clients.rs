@@ -243,7 +243,12 @@ impl World {
                 self.large.ledgers.entry(view.group).or_default().give_up_frozen(replica.peer, since_us);
             }
             // With named nodes, the recovery waits for every other copy, and so must keep all that they have committed.
-            let is_kept = |peer: PeerId| !is_unclean || Some(peer) == recovery.source;
+            // A node that was named and has resumed may have added to them since they described themselves.
+            let has_resumed = self.large.frozen.is_some_and(|(frozen, since_us)| {
+                self.network.paused.get(&frozen) != Some(&since_us)
+                    && view.replica_on(node_id(frozen)).is_some()
+            });
+            let is_kept = |peer: PeerId| !is_unclean && !has_resumed || Some(peer) == recovery.source;
             let survivors = view
                 .replicas
                 .iter()

@@ -232,6 +232,8 @@ impl World {
         for node in (0..roles.len()).filter(|node| roles[*node] == Role::Leaving && is_drained(*node)) {
             match snapshot.brokers.contains_key(&node_id(node)) {
                 true => self.unregister(node),
+                // As `cluster remove` does, wait until the metadata quorum no longer needs its vote.
+                false if snapshot.departures.leaving.contains_key(&node_id(node)) => {}
                 false => self.retire(node),
             }
         }

@@ -1,6 +1,11 @@
 //! A node that was removed, replaced or cannot register stands in no client's way, and stops no other node.
 
+use chronik_net::codec::ApiKey;
 use chronik_tests::process::eventually;
+use chronik_wal::disk::OsDisk;
+use chronik_wal::identity::Identity;
+use chronik_wal::types::NodeId;
+use kafka_protocol::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 
 use super::*;
 
@@ -46,6 +51,26 @@ fn a_node_that_is_drained_and_removed_stops_by_itself() {
     eventually("it has stopped", FORMATION_TIMEOUT, || cluster.has_exited(5));
     assert!(cluster.log(5).contains("was removed from the cluster"));
     assert_eq!(cluster.readable("t"), 3);
+}
+
+#[test]
+fn a_node_that_has_left_the_metadata_quorum_gets_no_new_partitions() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("removed-voter");
+    let identity = Identity::load(&OsDisk, &cluster.data_dir(5), NodeId(5)).unwrap().unwrap();
+    let request = RemoveRaftVoterRequest::default()
+        .with_cluster_id(None)
+        .with_voter_id(5)
+        .with_voter_directory_id(uuid::Uuid::from_bytes(identity.directory));
+    let response: RemoveRaftVoterResponse =
+        cluster.connect(1).request(ApiKey::RemoveRaftVoter, 0, &request).unwrap();
+    assert_eq!(response.error_code, 0);
+    cluster.wait("it counts as down", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("(4 up)")
+    });
+    cluster.run_command("topic create t --partitions 5 --replicas 1");
+    (0..5).for_each(|partition| cluster.fill("t", partition, 1, 10));
+    assert_eq!(cluster.readable("t"), 5);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Transactions meet recovered or repaired coordinators, and partitions that have lost their markers.
 
+use chronik_tests::transactions::end_offset;
+
 use super::recoveries::recover_on_node_3;
 use super::*;
 
@@ -172,4 +174,66 @@ fn lose_an_abort_marker(writes_after_recovery: bool) {
     cluster.run_command("cluster move-leader t 0 3");
     let (stable_offset, _, aborted) = fetch(&mut cluster.connect(3), "t", 0, 0);
     assert_eq!((stable_offset, aborted), (if writes_after_recovery { 4 } else { 2 }, vec![0]));
+}
+
+/// Creates `t` on node 1, and writes two records in a transaction, each in a segment of its own.
+fn start_with_open_transaction(name: &str) -> (Cluster, TransactionalProducer) {
+    let mut cluster = start_with_coordinator(name, &[1, 2, 3]);
+    cluster.run_command("cluster move-leader __transaction_state 0 1");
+    cluster.create_on_nodes("t", &[&[1]], &SMALL_SEGMENTS);
+    let (producer_id, epoch) = start_producer(&mut cluster);
+    let mut producer = TransactionalProducer {
+        connection: cluster.connect(1),
+        transactional_id: "mover".to_owned(),
+        producer_id,
+        epoch,
+        transaction_version: 2,
+        sequences: HashMap::new(),
+    };
+    (0..2).for_each(|_| assert_eq!(producer.produce("t", &"x".repeat(600_000)), 0));
+    (cluster, producer)
+}
+
+#[test]
+fn a_repaired_log_has_the_same_open_transactions_on_every_replica() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, mut producer) = start_with_open_transaction("marker-cut-off");
+    assert_eq!(producer.end_transaction(true), 0);
+    start_producer(&mut cluster);
+    (0..2).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    cluster.stop(1);
+    fs::remove_file(cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 1))).unwrap();
+    repair_log(&cluster, 1);
+    cluster.restart(1);
+    cluster.fill("t", 0, 1, 10);
+    let stable_offset = end_offset(&mut cluster.connect(1), "t", 1);
+    cluster.reassign("t", &[2]);
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [2]);
+    assert_eq!((stable_offset, end_offset(&mut cluster.connect(2), "t", 1)), (0, 0));
+}
+
+#[test]
+fn a_transaction_that_has_ended_in_a_lost_segment_blocks_no_consumer_after_the_repair() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, mut producer) = start_with_open_transaction("marker-in-lost-segment");
+    delete_records(&mut cluster.connect(1), "t", 1);
+    cluster.wait("the first segment is deleted", FORMATION_TIMEOUT, |cluster| {
+        !oldest_segment(cluster, 1).exists()
+    });
+    assert_eq!(producer.end_transaction(true), 0);
+    start_producer(&mut cluster);
+    (0..2).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    cluster.stop(1);
+    for entry in fs::read_dir(cluster.data_dir(1).join("data/t-0")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.file_stem().unwrap() == &*format!("{:020}", 1)
+            || path.extension().is_some_and(|one| one == "snapshot")
+        {
+            fs::remove_file(path).unwrap();
+        }
+    }
+    repair_log(&cluster, 1);
+    cluster.restart(1);
+    assert_eq!(cluster.readable("t"), 2);
+    assert_eq!(fetch(&mut cluster.connect(1), "t", 3, 0).0, 5);
 }

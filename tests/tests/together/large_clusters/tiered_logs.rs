@@ -1,5 +1,9 @@
 //! A recovery or a repair leaves a tiered log that ends before its object list: new records never get the objects' offsets.
 
+use chronik_net::codec::ApiKey;
+use chronik_tests::topics::str_bytes;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use tempfile::TempDir;
 
 use super::*;
@@ -43,7 +47,23 @@ fn check_new_records(cluster: &mut Cluster, leader: i32) {
     wait_until_remote(&mut cluster.connect(leader), "t", 0);
     let values = cluster.run_command("consume t --from beginning --until-end --format %s");
     let is_new = Vec::from_iter(values.lines().map(|value| value.len() < 100));
-    assert_eq!(is_new, [[false; 8].as_slice(), &[true; 3]].concat());
+    assert_eq!(is_new, [vec![false; 8], vec![true; 3]].concat());
+
+    // A consumer continues with the epoch of the last batch that it has read, and must not be sent back.
+    let mut connection = cluster.connect(leader);
+    let mut read = |offset, epoch| {
+        let partition = FetchPartition::default()
+            .with_fetch_offset(offset)
+            .with_last_fetched_epoch(epoch)
+            .with_partition_max_bytes(1);
+        let topic = FetchTopic::default().with_topic(str_bytes("t").into()).with_partitions(vec![partition]);
+        let request =
+            FetchRequest::default().with_max_wait_ms(10_000).with_min_bytes(1).with_topics(vec![topic]);
+        let mut response: FetchResponse = connection.request(ApiKey::Fetch, 12, &request).unwrap();
+        response.responses.remove(0).partitions.remove(0)
+    };
+    let epoch = chronik_wal::batch::peek(&read(7, -1).records.unwrap()).unwrap().leader_epoch;
+    assert_eq!(read(8, epoch.0).diverging_epoch.end_offset, -1);
 }
 
 #[test]
@@ -72,4 +92,48 @@ fn a_log_that_a_repair_has_cut_continues_after_the_objects_that_it_lists() {
     repair_log(&cluster, 4);
     cluster.restart(4);
     check_new_records(&mut cluster, 4);
+}
+
+#[test]
+fn a_log_that_waits_for_the_store_is_reported_and_skips_nothing() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, bucket) = start_tiered("tiered-unmounted");
+    cluster.allow_in_log("object");
+    cluster.stop(4);
+    fs::remove_file(segment(&cluster, 4, 4)).unwrap();
+    repair_log(&cluster, 4);
+    let elsewhere = paths::scratch("tiered-unmounted-objects");
+    let move_all = |from: &TempDir, to: &TempDir| {
+        for entry in fs::read_dir(from.path()).unwrap().map(Result::unwrap) {
+            fs::rename(entry.path(), to.path().join(entry.file_name())).unwrap();
+        }
+    };
+    move_all(&bucket, &elsewhere);
+    cluster.restart(4);
+    wait_for_problem(&mut cluster, "copied their records from the object store");
+    std::thread::sleep(Duration::from_secs(2));
+    move_all(&elsewhere, &bucket);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    check_new_records(&mut cluster, 4);
+}
+
+#[test]
+fn a_log_continues_without_an_object_that_is_missing() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, bucket) = start_tiered("tiered-missing");
+    cluster.allow_in_log("object");
+    cluster.stop(4);
+    fs::remove_file(segment(&cluster, 4, 4)).unwrap();
+    repair_log(&cluster, 4);
+    let mut objects = objects_below(bucket.path());
+    objects.sort_by_key(|(_, key)| key.next);
+    let (path, key) = objects.iter().find(|(_, key)| key.next.0 > 4).unwrap();
+    fs::remove_file(path).unwrap();
+    cluster.restart(4);
+    cluster.fill("t", 0, 1, 10);
+    let from_local = cluster.run_command("consume t --from 4 --until-end --format %o");
+    assert_eq!(
+        Vec::from_iter(from_local.lines().map(|line| line.parse::<i64>().unwrap())),
+        Vec::from_iter(key.next.0..9)
+    );
 }

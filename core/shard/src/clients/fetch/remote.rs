@@ -3,13 +3,15 @@
 //! While the records are being loaded, the item is empty. The fetch's other partitions are therefore
 //! unaffected by the store.
 
+use bytes::Bytes;
 use chronik_net_codec::ErrorCode;
-use chronik_wal::batch::empty;
+use chronik_wal::batch::{assign, batches, empty};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::KafkaOffset;
 
 use crate::context::ShardContext;
 use crate::message::{FetchItem, FetchOutcome, FetchSlice, Isolation};
+use crate::partition::Partition;
 use crate::partition::read::ReadParams;
 use crate::remote::{RemoteBatches, RemoteReadError};
 
@@ -32,6 +34,22 @@ pub(super) fn effective_max_wait_ms(context: &ShardContext, slice: &FetchSlice) 
     }
 }
 
+/// Gives the batches that a leader has appended again (`tiering/replay.rs`) the epoch that they have in the log. With the one in
+/// their object, a consumer would conclude that the log has been truncated.
+fn with_replayed_epochs(partition: &Partition, data: Bytes) -> Bytes {
+    let replay_end = partition.objects().map(|list| list.replay_end()).unwrap_or_default();
+    let (mut copy, mut position) = (None, 0);
+    for (info, _) in batches(&data).flatten().take_while(|(info, _)| info.base_offset < replay_end) {
+        if let Some(epoch) =
+            partition.epochs.epoch_at(info.base_offset).filter(|epoch| *epoch > info.leader_epoch)
+        {
+            assign(&mut copy.get_or_insert_with(|| data.to_vec())[position..], info.base_offset, epoch);
+        }
+        position += info.size_bytes;
+    }
+    copy.map_or(data, Bytes::from)
+}
+
 /// Completes `outcome` with the batches up to `below`. If none of the batches that were read has records to
 /// show, returns the offset that follows them instead.
 pub(super) fn read_remote(
@@ -47,7 +65,7 @@ pub(super) fn read_remote(
             if data.is_empty() {
                 return Some(next).filter(|next| *next > item.offset);
             }
-            outcome.records = vec![data];
+            outcome.records = vec![with_replayed_epochs(&context.partitions[&item.group], data)];
             if params.isolation == Isolation::ReadCommitted {
                 outcome.aborted = aborted;
             }
