@@ -428,16 +428,16 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 167),
-        (InternalBug::CancelledCopyCounts, 150),
-        (InternalBug::EarlyTakeover, 1),
+        (InternalBug::PeerIdInherited, 196),
+        (InternalBug::CancelledCopyCounts, 164),
+        (InternalBug::EarlyTakeover, 3),
         (InternalBug::LogStartsNotCompared, 8),
-        (InternalBug::PauseIgnored, 164),
+        (InternalBug::PauseIgnored, 189),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
     let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);
-    assert_planted_bug_is_detected(bug, 0, RunPlan::late_cancels);
+    assert_planted_bug_is_detected(bug, 2, RunPlan::late_cancels);
 }
 
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
