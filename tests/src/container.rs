@@ -96,7 +96,8 @@ impl Container {
 
     /// Sends `signal` to the container's process, and asserts that it exits successfully.
     pub fn stop(&mut self, signal: &str) {
-        run("runc kill", runc(&self.bundle).args(["kill", &self.id, signal]));
+        // A node that was removed from its cluster has stopped by itself.
+        drop(runc(&self.bundle).args(["kill", &self.id, signal]).output());
         let (status, log) = (self.runc.wait(TIMEOUT), self.log());
         assert!(status.is_some_and(|status| status.success()), "the container ended with {status:?}:\n{log}");
         assert!(!log.contains("panicked"), "{log}");

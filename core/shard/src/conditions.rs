@@ -97,7 +97,7 @@ impl Shard {
                 add(
                     Kind::PartitionsOffline,
                     group,
-                    "partitions led by this node serve no client until they have copied their records from the object store",
+                    "partitions led by this node serve no client until they have copied their records from the object store (see `store check`)",
                 );
             }
             if context.needs_hung_disk(group) {

@@ -221,7 +221,7 @@ impl ClusterAdmin {
             view.quorum_error.is_none() && !view.nodes.contains_key(&node)
         })?;
         let text = format!(
-            "node {node} is removed from the cluster: stop it, and empty its data directory before reusing \
+            "node {node} is removed from the cluster: disable its service, and empty its data directory before reusing \
              it\n"
         );
         Ok(Outcome::success(text, json!({ "node": node })))

@@ -280,10 +280,7 @@ impl Replication {
         let members = Members {
             own: state.peer,
             replaced: &partition.gone,
-            is_caught_up: |peer| {
-                context.driver.is_caught_up(group, peer)
-                    && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
-            },
+            is_caught_up: |peer| is_reliable(context, group, peer),
             may_add_learner: |peer| {
                 round.catching_up_counts[urgency] < CATCHING_UP_LEARNERS_MAX
                     // An empty directory that waits to take over is fenced. The learner would make it wait for ever.
@@ -488,6 +485,12 @@ impl Replication {
     }
 }
 
+/// Returns whether a membership change may count on a member: it is caught up, and no empty directory may have replaced it.
+fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
+    context.driver.is_caught_up(group, peer)
+        && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
+}
+
 /// Returns whether `log repair` has cut the only replica's log before the index up to which new replicas skip configuration
 /// entries. They would never learn that they are members.
 fn has_lost_base_index(context: &ShardContext, group: RaftGroupId) -> bool {
@@ -502,7 +505,7 @@ fn has_lost_base_index(context: &ShardContext, group: RaftGroupId) -> bool {
 fn remove_incomplete_replica(context: &mut ShardContext, group: RaftGroupId, incomplete: PeerId) -> bool {
     let Some(peer) = context.driver.state(group).map(|state| state.peer) else { return false };
     let mut others = context.driver.progress(group).into_iter().filter(|member| member.peer != incomplete);
-    if !others.all(|member| context.driver.is_caught_up(group, member.peer)) {
+    if !others.all(|member| is_reliable(context, group, member.peer)) {
         return false;
     }
     if context.verify_retained_replica(group, &[Replica { node: context.node, peer }])

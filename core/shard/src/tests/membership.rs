@@ -484,7 +484,7 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
 
 /// The controller may already have registered the empty directory, which the leader learns only later.
 #[test]
-fn a_shrink_does_not_rely_on_a_node_whose_place_an_empty_directory_has_asked_for() {
+fn a_shrink_does_not_rely_on_a_node_whose_place_an_empty_directory_has_requested() {
     let mut cluster = Cluster::new();
     let group = cluster.create_topic_with_replicas(TOPIC, 1, 3, &[]);
     let leader = cluster.wait_for_leader(group);

@@ -75,6 +75,8 @@ pub(crate) enum Task {
     Marker(Term, (u64, KafkaOffset)),
     /// The request for the log start in the newest markers.
     History(Term),
+    /// The check that the store is there, after a replay has found no object at this offset.
+    HeadStore(KafkaOffset),
     /// The check that the newest marker still exists.
     HeadMarker,
     /// A request of the running pass in `scrub`.
@@ -86,6 +88,8 @@ pub(crate) enum Task {
 /// The state of a partition that this shard leads. It lasts for one term.
 #[derive(Debug, Default)]
 struct LeaderState {
+    /// The log end at which a replay has last confirmed that the store is there.
+    store_seen_at: Option<KafkaOffset>,
     term: Term,
     uploads: Uploads,
     retention: Retention,
@@ -215,9 +219,7 @@ impl Tiering {
             ..LeaderState::default()
         });
         if context.partitions[&group].is_being_restored() {
-            if let Some(id) =
-                replay::skip_missing_backup(context, group, term, self.ownership_check.may_write())
-            {
+            if let Some(id) = replay::skip_missing_backup(context, group, term, leader_state.store_seen_at) {
                 return leader_state.retention.on_object_lost(id);
             }
             return replay::append_next_block(context, group, term);
@@ -292,6 +294,13 @@ impl Tiering {
                 if let Some(leader_state) = leader_state.filter(|leader_state| leader_state.term == term) {
                     leader_state.stored_log_start.on_response(context, group, result);
                 }
+            }
+            Task::HeadStore(offset) => {
+                // Only a failure from now on counts.
+                context.remote.missing_backups.remove(&group);
+                leader_state
+                    .into_iter()
+                    .for_each(|state| state.store_seen_at = result.is_ok().then_some(offset));
             }
             Task::HeadMarker => {
                 if let (Some(leader_state), Err(StoreError::NotFound)) = (leader_state, result) {

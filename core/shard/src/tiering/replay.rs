@@ -11,20 +11,24 @@ use bytes::Bytes;
 use chronik_core_metadata::membership::TERM_INCREASE;
 use chronik_raft::driver::Proposal;
 use chronik_wal::entry::EntryKind;
-use chronik_wal::tiered::{ObjectId, StoreError, batches_to_continue, batches_to_replay};
-use chronik_wal::types::{RaftGroupId, Term};
+use chronik_wal::tiered::{
+    ObjectId, StoreError, StoreRequest, batches_to_continue, batches_to_replay, layout,
+};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
+use super::Task;
 use crate::context::ShardContext;
-use crate::remote::RemoteReadError;
+use crate::remote::{RemoteReadError, StoreRequester};
 
 /// Ends the restore of a recovered partition that starts empty or whose backup is gone, by covering the rest with empty
 /// batches. A new replica starts from the restored objects, however outdated they are. Any other replay skips only
-/// an object that is missing or corrupt, and only if `is_own_store` shows that the right store is mounted. Returns the newest object.
+/// an object that is missing or corrupt, and only if it still is after the store was seen at that log end, `store_seen_at`. A
+/// directory that is not mounted lacks all objects. Returns the newest object.
 pub(super) fn skip_missing_backup(
     context: &mut ShardContext,
     group: RaftGroupId,
     term: Term,
-    is_own_store: bool,
+    store_seen_at: Option<KafkaOffset>,
 ) -> Option<ObjectId> {
     let is_missing = context.remote.missing_backups.remove(&group);
     let partition = context.partitions.get(&group)?;
@@ -40,11 +44,15 @@ pub(super) fn skip_missing_backup(
         None => {
             // The failure may be that of a read-ahead.
             let is_next_lost = is_missing
-                && is_own_store
                 && matches!(
                     context.read_remote(group, from, replay_end, 0, true),
                     Err(RemoteReadError::Failed)
                 );
+            if is_next_lost && store_seen_at != Some(from) {
+                let request = StoreRequest::Head(context.cluster_path(layout::IDENTITY));
+                context.send_to_store(StoreRequester::Task(group, Task::HeadStore(from)), request);
+                return None;
+            }
             is_next_lost.then(|| context.row_at(group, from))?.ok()??.next().min(replay_end)
         }
     };
