@@ -2,6 +2,7 @@
 //! and aborted transactions.
 
 use chronik_net_codec::ErrorCode;
+use chronik_raft::leadership::Leadership;
 use chronik_wal::batch::BatchInfo;
 use chronik_wal::types::RaftGroupId;
 
@@ -12,8 +13,16 @@ use crate::metrics::limits::Limit;
 
 impl ClientRequests {
     pub(crate) fn describe_producers(&self, context: &mut ShardContext, call: Call, groups: &[RaftGroupId]) {
-        let producers =
-            |group: &_| Ok(context.leader_partition(*group)?.0.producers.active_producers().collect());
+        // A follower responds too, because `find-hanging --broker-id` requests every replica of that broker.
+        let producers = |group: &RaftGroupId| {
+            let is_follower = matches!(context.driver.leadership(*group), Some(Leadership::Follower { .. }));
+            let partition =
+                match context.partitions.get(group).filter(|_| is_follower && !context.is_frozen(*group)) {
+                    Some(partition) => partition,
+                    None => context.leader_partition(*group)?.0,
+                };
+            Ok(partition.producers.active_producers().collect())
+        };
         let responses = groups.iter().map(producers).collect();
         context.reply(call, Reply::Producers(responses));
     }

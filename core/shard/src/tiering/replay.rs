@@ -7,10 +7,15 @@
 //! Invariant: clients get KAFKA_STORAGE_ERROR until all records are committed. They never see part of the
 //! keys, and nothing else takes an offset meanwhile.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use chronik_core_metadata::membership::TERM_INCREASE;
 use chronik_raft::driver::Proposal;
+use chronik_wal::batch;
 use chronik_wal::entry::EntryKind;
+use chronik_wal::producer_state::ProducerTable;
+use chronik_wal::records::Marker;
 use chronik_wal::tiered::{
     ObjectId, StoreError, StoreRequest, batches_to_continue, batches_to_replay, layout,
 };
@@ -56,7 +61,7 @@ pub(super) fn skip_missing_backup(
             is_next_lost.then(|| context.row_at(group, from))?.ok()??.next().min(replay_end)
         }
     };
-    let batches = batches_to_replay(&[], from..end, &[], term.leader_epoch()).ok()?;
+    let batches = gap_batches(&context.partitions[&group].producers, from..end, term, context.now.wall_ms);
     tracing::warn!(
         topic = &*name.topic,
         partition = name.index,
@@ -82,8 +87,8 @@ pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, 
     }
     let deleted = from..context.partitions[&group].log_start.min(end);
     if !deleted.is_empty() {
-        let batches = batches_to_replay(&[], deleted, &[], term.leader_epoch());
-        return propose_all(context, group, batches.unwrap_or_default());
+        let batches = gap_batches(&context.partitions[&group].producers, deleted, term, context.now.wall_ms);
+        return propose_all(context, group, batches);
     }
     let Ok(read) = context.read_remote(group, from, end, usize::MAX, true) else { return };
     let bytes = read.data.len();
@@ -107,6 +112,27 @@ pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, 
     propose_all(context, group, batches);
 }
 
+/// Returns the batches that cover offsets whose records cannot be read. They abort the open transactions, whose markers may
+/// have been among them. A later marker of the same producer would otherwise commit records that were aborted.
+fn gap_batches(
+    producers: &ProducerTable,
+    offsets: Range<KafkaOffset>,
+    term: Term,
+    wall_ms: i64,
+) -> Vec<Bytes> {
+    let open = producers.active_producers().filter(|producer| producer.transaction_start.is_some());
+    let markers = open.zip(offsets.start.0..offsets.end.0).map(|(producer, offset)| {
+        let marker = Marker { commits: false, coordinator_epoch: producer.coordinator_epoch.max(0) };
+        let mut data = marker.batch(producer.producer_id, producer.epoch, wall_ms);
+        batch::assign(&mut data, KafkaOffset(offset), term.leader_epoch());
+        data.freeze()
+    });
+    let mut batches = Vec::from_iter(markers);
+    let rest = offsets.start.plus(batches.len() as i64)..offsets.end;
+    batches.extend(batches_to_replay(&[], rest, &[], term.leader_epoch()).unwrap_or_default());
+    batches
+}
+
 fn propose_all(context: &mut ShardContext, group: RaftGroupId, batches: Vec<Bytes>) {
     for data in batches {
         let bytes = data.len() as u64;
@@ -114,5 +140,36 @@ fn propose_all(context: &mut ShardContext, group: RaftGroupId, batches: Vec<Byte
             return;
         }
         context.memory.proposed_bytes += bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_wal::producer_state::ProducerLimits;
+    use chronik_wal::records::BatchBuilder;
+    use chronik_wal::types::RaftIndex;
+
+    use super::*;
+
+    #[test]
+    fn a_gap_aborts_the_transactions_whose_markers_it_may_have_had() {
+        let mut producers = ProducerTable::new(ProducerLimits::default());
+        let apply = |producers: &mut ProducerTable, data: &[u8]| {
+            let info = batch::peek(data).unwrap();
+            producers.apply_batch_or_marker(&info, data, RaftIndex(0), 0);
+            info.base_offset.0..info.next_offset().0
+        };
+        for id in 0..2 {
+            let mut builder =
+                BatchBuilder::new().base_offset(KafkaOffset(id)).producer(id, 0, 0).transactional();
+            builder.push(0, None, Some(b"value"));
+            apply(&mut producers, &builder.build().unwrap());
+        }
+        let batches = gap_batches(&producers, KafkaOffset(2)..KafkaOffset(9), Term(3), 0);
+        assert_eq!(
+            Vec::from_iter(batches.iter().map(|data| apply(&mut producers, data))),
+            [2..3, 3..4, 4..9]
+        );
+        assert_eq!((producers.open_transaction_count(), producers.aborted_count()), (0, 2));
     }
 }

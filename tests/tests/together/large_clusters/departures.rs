@@ -57,17 +57,25 @@ fn a_node_that_is_drained_and_removed_stops_by_itself() {
 fn a_node_that_has_left_the_metadata_quorum_gets_no_new_partitions() {
     let _machine = lock::machine_shared();
     let mut cluster = start("removed-voter");
+    cluster.create_on_nodes("only-copy", &[&[5]], &[]);
     let identity = Identity::load(&OsDisk, &cluster.data_dir(5), NodeId(5)).unwrap().unwrap();
     let request = RemoveRaftVoterRequest::default()
         .with_cluster_id(None)
         .with_voter_id(5)
         .with_voter_directory_id(uuid::Uuid::from_bytes(identity.directory));
-    let response: RemoveRaftVoterResponse =
-        cluster.connect(1).request(ApiKey::RemoveRaftVoter, 0, &request).unwrap();
-    assert_eq!(response.error_code, 0);
-    cluster.wait("it counts as down", FORMATION_TIMEOUT, |cluster| {
-        cluster.try_command("cluster status").1.contains("(4 up)")
-    });
+    let remove = |cluster: &Cluster| {
+        let response: RemoveRaftVoterResponse =
+            cluster.connect(1).request(ApiKey::RemoveRaftVoter, 0, &request).unwrap();
+        response.error_code
+    };
+    let is_down = |cluster: &Cluster| cluster.try_command("cluster status").1.contains("(4 up)");
+    cluster.stop(5);
+    cluster.wait("it is down", FORMATION_TIMEOUT, is_down);
+    assert_eq!(remove(&cluster), ErrorCode::InvalidRequest.code());
+    cluster.restart(5);
+    cluster.run_command("topic delete only-copy");
+    assert_eq!(remove(&cluster), 0);
+    cluster.wait("it counts as down", FORMATION_TIMEOUT, is_down);
     cluster.run_command("topic create t --partitions 5 --replicas 1");
     (0..5).for_each(|partition| cluster.fill("t", partition, 1, 10));
     assert_eq!(cluster.readable("t"), 5);

@@ -1,6 +1,10 @@
 //! Transactions meet recovered or repaired coordinators, and partitions that have lost their markers.
 
+use chronik_net::codec::ApiKey;
+use chronik_tests::topics::str_bytes;
 use chronik_tests::transactions::end_offset;
+use kafka_protocol::messages::describe_producers_request::TopicRequest;
+use kafka_protocol::messages::{DescribeProducersRequest, DescribeProducersResponse};
 
 use super::recoveries::recover_on_node_3;
 use super::*;
@@ -236,4 +240,24 @@ fn a_transaction_that_has_ended_in_a_lost_segment_blocks_no_consumer_after_the_r
     cluster.restart(1);
     assert_eq!(cluster.readable("t"), 2);
     assert_eq!(fetch(&mut cluster.connect(1), "t", 3, 0).0, 5);
+}
+
+/// `kafka-transactions find-hanging --broker-id` needs this.
+#[test]
+fn every_replica_describes_its_open_transactions() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, _producer) = start_with_open_transaction("describe-on-followers");
+    cluster.reassign("t", &[1, 2, 3]);
+    let topic = TopicRequest::default().with_name(str_bytes("t").into()).with_partition_indexes(vec![0]);
+    let request = DescribeProducersRequest::default().with_topics(vec![topic]);
+    cluster.wait("all replicas list the transaction", FORMATION_TIMEOUT, |cluster| {
+        (1..=3).all(|node| {
+            let response: DescribeProducersResponse =
+                cluster.connect(node).request(ApiKey::DescribeProducers, 0, &request).unwrap();
+            response.topics[0].partitions[0]
+                .active_producers
+                .iter()
+                .any(|one| one.current_txn_start_offset == 0)
+        })
+    });
 }

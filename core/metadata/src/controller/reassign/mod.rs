@@ -106,7 +106,7 @@ impl Controller {
         self.finish(Vec::new(), response, Vec::new())
     }
 
-    /// Plans RemoveRaftVoter, version 0. Unlike in Kafka, a reachable broker must be drained first. A removed
+    /// Plans RemoveRaftVoter, version 0. Unlike in Kafka, the broker must be drained first. A removed
     /// broker stops receiving the metadata log, so it would miss changes to its replicas.
     pub fn plan_voter_removal(
         &mut self,
@@ -207,6 +207,13 @@ impl Controller {
             return Err(EntryError::new(ResponseError::VoterNotFound, message));
         }
         self.check_drained(node, context)?;
+        // If it returned, it could neither register nor hand over a partition of which it has the only copy.
+        if replica_count(&self.speculative, node) > 0 {
+            let message = format!(
+                "Node {node} holds replicas: move them away first (chronik-server cluster drain {node})."
+            );
+            return Err(EntryError::new(ResponseError::InvalidRequest, message));
+        }
         Ok(remaining_voters)
     }
 
