@@ -16,11 +16,14 @@ impl ClientRequests {
         // A follower responds too, because `find-hanging --broker-id` requests every replica of that broker.
         let producers = |group: &RaftGroupId| {
             let is_follower = matches!(context.driver.leadership(*group), Some(Leadership::Follower { .. }));
-            let partition =
-                match context.partitions.get(group).filter(|_| is_follower && !context.is_frozen(*group)) {
-                    Some(partition) => partition,
-                    None => context.leader_partition(*group)?.0,
-                };
+            let partition = match context
+                .partitions
+                .get(group)
+                .filter(|one| is_follower && !one.is_being_restored() && !context.is_frozen(*group))
+            {
+                Some(partition) => partition,
+                None => context.leader_partition(*group)?.0,
+            };
             Ok(partition.producers.active_producers().collect())
         };
         let responses = groups.iter().map(producers).collect();

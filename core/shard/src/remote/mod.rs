@@ -10,7 +10,8 @@
 //! list.
 //!
 //! Invariants: a block is verified before it is used. A missing or corrupt object is an error, and is never
-//! skipped or reported as out of range (core/docs/safety.md, rule 35). Requests to the store are not jobs, so
+//! reported as out of range. Only `tiering/replay.rs` skips one (core/docs/safety.md, rules 27 and 35).
+//! Requests to the store are not jobs, so
 //! a shutdown never waits for them.
 
 pub(crate) mod deletions;
@@ -139,7 +140,7 @@ pub(crate) struct Remote {
     pub(crate) ownership: deletions::Ownership,
     /// The log start that the store has recorded, for each partition that this shard leads.
     pub(crate) stored_log_starts: BTreeMap<RaftGroupId, KafkaOffset>,
-    /// The partitions that are being restored, and whose last load has found no object.
+    /// The partitions that are being replayed, and for which a load has found an object missing or corrupt.
     pub(crate) missing_backups: std::collections::BTreeSet<RaftGroupId>,
     /// Number of object ids that this shard has used.
     object_count: u64,

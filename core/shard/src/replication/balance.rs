@@ -1,5 +1,5 @@
-//! Returns leadership to preferred replicas, and gives it up while this node is impaired or accepts no clients (`fitness/`). Each shard
-//! does so for the partitions that it leads.
+//! Returns leadership to preferred replicas, and gives it up while this node is impaired or accepts no clients
+//! (`fitness/`). Each shard does so for the partitions that it leads.
 //!
 //! A check runs every `leader.imbalance.check.interval.seconds`. It examines only the partitions whose
 //! preferred replica is on another node, so it costs nothing in a balanced cluster. Many transfers run

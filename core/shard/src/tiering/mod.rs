@@ -10,7 +10,8 @@
 //! `ownership_check` checks that the store is the right one, and `deleted_topics` empties the directories of deleted topics.
 //! `marker` records the log start, `recovered` reads it after a recovery, and `scrub` replaces lost objects.
 //! `backups` copies the metadata and the committed offsets for a restore. Compacted partitions are uploaded
-//! for that purpose too, but never leave the disks; `replay` fills them after a restore.
+//! for that purpose too, but never leave the disks; `replay` fills them after a restore, and any log that ends
+//! before its object list.
 //!
 //! Each partition is examined as a whole whenever something about it has changed, and every second. Failed
 //! requests need no timers of their own for that reason.
@@ -75,7 +76,7 @@ pub(crate) enum Task {
     Marker(Term, (u64, KafkaOffset)),
     /// The request for the log start in the newest markers.
     History(Term),
-    /// The check that the store is there, after a replay has found no object at this offset.
+    /// The check that the store is there, after a replay has found the object at this offset missing or corrupt.
     HeadStore(KafkaOffset),
     /// The check that the newest marker still exists.
     HeadMarker,

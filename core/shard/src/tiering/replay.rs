@@ -25,10 +25,11 @@ use super::Task;
 use crate::context::ShardContext;
 use crate::remote::{RemoteReadError, StoreRequester};
 
-/// Ends the restore of a recovered partition that starts empty or whose backup is gone, by covering the rest with empty
-/// batches. A new replica starts from the restored objects, however outdated they are. Any other replay skips only
-/// an object that is missing or corrupt, and only if it still is after the store was seen at that log end, `store_seen_at`. A
-/// directory that is not mounted lacks all objects. Returns the newest object.
+/// Covers the offsets of an object that is missing or corrupt with empty batches, and returns the newest object. A restored
+/// partition does so only after a recovery, and for all remaining objects, which may be outdated; at once if it starts empty.
+///
+/// A directory that is not mounted lacks all objects, so the read must fail again after the store was seen at the log end
+/// `store_seen_at`.
 pub(super) fn skip_missing_backup(
     context: &mut ShardContext,
     group: RaftGroupId,
@@ -42,24 +43,25 @@ pub(super) fn skip_missing_backup(
     let restored = context.snapshot.store.restored.get(&name.topic_id);
     let restored_term = restored.and_then(|topic| topic.origins.last()).map(|origin| origin.below_term);
     // Only a recovery or a repair accepts that loss. A partition that has uploaded objects itself replays for no other reason.
-    let end = match restored_term.filter(|restored| last.term <= *restored) {
-        Some(restored) => (term.0 >= restored.0 + TERM_INCREASE
-            && (is_missing || from <= partition.log_start))
-            .then_some(replay_end)?,
-        None => {
-            // The failure may be that of a read-ahead.
-            let is_next_lost = is_missing
-                && matches!(
-                    context.read_remote(group, from, replay_end, 0, true),
-                    Err(RemoteReadError::Failed)
-                );
-            if is_next_lost && store_seen_at != Some(from) {
-                let request = StoreRequest::Head(context.cluster_path(layout::IDENTITY));
-                context.send_to_store(StoreRequester::Task(group, Task::HeadStore(from)), request);
-                return None;
-            }
-            is_next_lost.then(|| context.row_at(group, from))?.ok()??.next().min(replay_end)
+    let restored_term = restored_term.filter(|restored| last.term <= *restored);
+    if restored_term.is_some_and(|restored| term.0 < restored.0 + TERM_INCREASE) {
+        return None;
+    }
+    if restored_term.is_none() || from > partition.log_start {
+        // The failure may be that of a read-ahead.
+        let is_next_lost = is_missing
+            && matches!(context.read_remote(group, from, replay_end, 0, true), Err(RemoteReadError::Failed));
+        if is_next_lost && store_seen_at != Some(from) {
+            let request = StoreRequest::Head(context.cluster_path(layout::IDENTITY));
+            context.send_to_store(StoreRequester::Task(group, Task::HeadStore(from)), request);
         }
+        if !is_next_lost || store_seen_at != Some(from) {
+            return None;
+        }
+    }
+    let end = match restored_term {
+        Some(_) => replay_end,
+        None => context.row_at(group, from).ok()??.next().min(replay_end),
     };
     let batches = gap_batches(&context.partitions[&group].producers, from..end, term, context.now.wall_ms);
     tracing::warn!(
@@ -113,7 +115,8 @@ pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, 
 }
 
 /// Returns the batches that cover offsets whose records cannot be read. They abort the open transactions, whose markers may
-/// have been among them. A later marker of the same producer would otherwise commit records that were aborted.
+/// have been among them. A later marker of the same producer would otherwise commit records that were aborted. If
+/// the markers outnumber the offsets, they take the next ones too.
 fn gap_batches(
     producers: &ProducerTable,
     offsets: Range<KafkaOffset>,
@@ -121,7 +124,7 @@ fn gap_batches(
     wall_ms: i64,
 ) -> Vec<Bytes> {
     let open = producers.active_producers().filter(|producer| producer.transaction_start.is_some());
-    let markers = open.zip(offsets.start.0..offsets.end.0).map(|(producer, offset)| {
+    let markers = open.zip(offsets.start.0..).map(|(producer, offset)| {
         let marker = Marker { commits: false, coordinator_epoch: producer.coordinator_epoch.max(0) };
         let mut data = marker.batch(producer.producer_id, producer.epoch, wall_ms);
         batch::assign(&mut data, KafkaOffset(offset), term.leader_epoch());
@@ -165,6 +168,7 @@ mod tests {
             builder.push(0, None, Some(b"value"));
             apply(&mut producers, &builder.build().unwrap());
         }
+        assert_eq!(gap_batches(&producers, KafkaOffset(2)..KafkaOffset(3), Term(3), 0).len(), 2);
         let batches = gap_batches(&producers, KafkaOffset(2)..KafkaOffset(9), Term(3), 0);
         assert_eq!(
             Vec::from_iter(batches.iter().map(|data| apply(&mut producers, data))),

@@ -1,4 +1,4 @@
-//! DescribeProducers: the active producers of a partition, as known to its leader. Runs on the connection's
+//! DescribeProducers: the active producers of a partition, as known to this node's replica. Runs on the connection's
 //! shard.
 
 use std::collections::BTreeSet;

@@ -74,7 +74,7 @@ pub enum Notice {
     Cluster(Arc<str>),
     /// Reload the certificates.
     Reload,
-    /// A signal requested shutdown.
+    /// A signal, or this node's removal from the cluster, requested shutdown.
     Stop(&'static str),
 }
 
