@@ -198,14 +198,22 @@ fn start_with_open_transaction(name: &str) -> (Cluster, TransactionalProducer) {
     (cluster, producer)
 }
 
+/// Commits that transaction, writes four more segments, and stops the node.
+fn commit_and_stop(cluster: &mut Cluster, producer: &mut TransactionalProducer) {
+    assert_eq!(producer.end_transaction(true), 0);
+    start_producer(cluster);
+    (0..4).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
+        cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 6)).exists()
+    });
+    cluster.stop(1);
+}
+
 #[test]
 fn a_repaired_log_has_the_same_open_transactions_on_every_replica() {
     let _machine = lock::machine_shared();
     let (mut cluster, mut producer) = start_with_open_transaction("marker-cut-off");
-    assert_eq!(producer.end_transaction(true), 0);
-    start_producer(&mut cluster);
-    (0..2).for_each(|_| cluster.fill("t", 0, 1, 600_000));
-    cluster.stop(1);
+    commit_and_stop(&mut cluster, &mut producer);
     fs::remove_file(cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 1))).unwrap();
     repair_log(&cluster, 1);
     cluster.restart(1);
@@ -224,10 +232,7 @@ fn a_transaction_that_has_ended_in_a_lost_segment_blocks_no_consumer_after_the_r
     cluster.wait("the first segment is deleted", FORMATION_TIMEOUT, |cluster| {
         !oldest_segment(cluster, 1).exists()
     });
-    assert_eq!(producer.end_transaction(true), 0);
-    start_producer(&mut cluster);
-    (0..2).for_each(|_| cluster.fill("t", 0, 1, 600_000));
-    cluster.stop(1);
+    commit_and_stop(&mut cluster, &mut producer);
     for entry in fs::read_dir(cluster.data_dir(1).join("data/t-0")).unwrap() {
         let path = entry.unwrap().path();
         if path.file_stem().unwrap() == &*format!("{:020}", 1)
@@ -238,8 +243,8 @@ fn a_transaction_that_has_ended_in_a_lost_segment_blocks_no_consumer_after_the_r
     }
     repair_log(&cluster, 1);
     cluster.restart(1);
-    assert_eq!(cluster.readable("t"), 2);
-    assert_eq!(fetch(&mut cluster.connect(1), "t", 3, 0).0, 5);
+    assert_eq!(cluster.readable("t"), 4);
+    assert_eq!(fetch(&mut cluster.connect(1), "t", 3, 0).0, 7);
 }
 
 /// `kafka-transactions find-hanging --broker-id` needs this.
