@@ -147,7 +147,7 @@ fn same_seed_gives_same_run() {
 #[ignore = "slow: run tests/run-ignored"]
 fn a_crash_at_every_write() {
     let plan = |crash| RunPlan {
-        operations: 40,
+        operations: 46,
         crashes: 0,
         disk_faults: false,
         has_resharding: false,

@@ -151,14 +151,14 @@ fn a_planted_bug_of_the_segment_pool_is_found() {
 fn planted_bugs_of_clusters_are_found() {
     let bugs = [
         (PlantedBug::WipedNodeKeepsIdentity, 4_001),
-        (PlantedBug::DurableBeforeWrite, 189),
+        (PlantedBug::DurableBeforeWrite, 207),
         (PlantedBug::InBroker(Bug::HardStateDropped), 2),
         (PlantedBug::InBroker(Bug::TruncationSkipped), 3),
         (PlantedBug::InBroker(Bug::ProducersForgotten), 0),
         (PlantedBug::InBroker(Bug::QuorumUnchecked), 412),
         (PlantedBug::InBroker(Bug::WaiterByIndex), 9),
         (PlantedBug::InBroker(Bug::TrimmedAlone), 7),
-        (PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 851),
+        (PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 1_299),
     ];
     let find = |(planted_bug, first): (PlantedBug, u64)| {
         // Wipe disks only for the bug that requires it. The other bugs are detected sooner without wipes.
@@ -411,8 +411,8 @@ fn planted_bugs_of_the_schema_registry_are_found() {
 fn planted_bugs_of_the_balancer_are_found() {
     for (bug, first) in [
         (Bug::BalancerMovesWhileOff, 3),
-        (Bug::BalancerForgetsMoves, 58),
-        (Bug::BalancerOverridesReassignment, 1),
+        (Bug::BalancerForgetsMoves, 386),
+        (Bug::BalancerOverridesReassignment, 12),
     ] {
         assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             has_balancer: true,

@@ -241,7 +241,8 @@ impl Model {
         reported: Bounds,
     ) -> Result<(), String> {
         if reported.high_watermark < known_bounds.high_watermark
-            || reported.log_start < known_bounds.log_start
+            // A replica that is still comparing its log start with the others reports none (rule 37).
+            || reported.log_start != -1 && reported.log_start < known_bounds.log_start
         {
             return Err(format!(
                 "{topic_partition:?}: a response has {reported:?}, after an earlier one had {known_bounds:?}"
