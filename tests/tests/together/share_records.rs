@@ -311,11 +311,15 @@ fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
             next_leader.is_some()
         });
         let mut new = ShareTestMember::new(&cluster.address(next_leader.expect("a leader")), "jobs", "new");
-        assert_eq!(
-            new.fetch_until_acquired(100),
-            [(base_offset, base_offset + 1, 2), (base_offset + 6, base_offset + 9, 2)],
-            "{fault}"
-        );
+        // A leader that has survived may serve the new member before it sees the old one's connection close.
+        let mut redelivered = Vec::new();
+        while redelivered.len() < 6 {
+            for (first, last, delivery_count) in new.fetch_until_acquired(100) {
+                redelivered.extend((first..=last).map(|offset| (offset - base_offset, delivery_count)));
+            }
+        }
+        redelivered.sort_unstable();
+        assert_eq!(redelivered, [0, 1, 6, 7, 8, 9].map(|record| (record, 2)), "{fault}");
         assert_eq!(
             new.acknowledge(&[
                 (base_offset, base_offset + 1, ACCEPT),
