@@ -20,6 +20,9 @@ const MARKS_COMMIT: &str = "7511234";
 /// A version that stores an agreed log start, and the mark of a transaction coordinator that has lost records.
 const REPAIRS_COMMIT: &str = "603b00d";
 
+/// A version whose mark of a recovery names the replicas that were given up, and keeps the survivors' files.
+const GIVEN_UP_COMMIT: &str = "a941295";
+
 fn repair_options() -> Options {
     options().kafka("transaction.state.log.num.partitions", "1")
 }
@@ -99,6 +102,54 @@ fn on_demand_writes_the_repairs() {
     cluster.produce("t", 0, &["last"]);
     cluster.wait_in_sync("t", FORMATION_TIMEOUT);
     stored::save_cluster_fixture(REPAIRS_COMMIT, cluster);
+}
+
+fn recovery_options() -> Options {
+    Options::five_nodes().shards(&[1; 5])
+}
+
+#[test]
+#[ignore = "regenerates the fixture"]
+fn on_demand_writes_the_replicas_that_were_given_up() {
+    let mut cluster = Cluster::start_with("given-up-cluster", recovery_options());
+    cluster.create_on_nodes(
+        "t",
+        &[&[1, 2, 4, 5]],
+        &[("cleanup.policy", "compact"), ("segment.bytes", "1048576")],
+    );
+    let path = cluster.directory().join("record.txt");
+    for key in ["a", "b", "c"] {
+        fs::write(&path, format!("{key}:{}", "x".repeat(600_000))).unwrap();
+        cluster.run_command(&format!("produce t --key-separator : --file {}", path.display()));
+    }
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
+        [1, 2].iter().all(|node| cluster.data_dir(*node).join(format!("data/t-0/{:020}.log", 2)).exists())
+    });
+    // With too few other nodes for its replicas, the recovery waits for these two.
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        let (_, output) = cluster.try_command("cluster recover-partitions --dead-nodes 4,5 --accept-loss");
+        output.contains("recovered 1")
+    });
+    assert_eq!(cluster.readable("t"), 3);
+    stored::save_cluster_fixture(GIVEN_UP_COMMIT, cluster);
+}
+
+#[test]
+fn a_stored_recovery_ends_with_all_its_replicas_and_keeps_the_files_of_a_survivor() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::prepare("stored-recovery", recovery_options());
+    let _ = stored::unpack(GIVEN_UP_COMMIT, cluster.directory());
+    cluster.start_all();
+    cluster.wait("the partition has four replicas", FORMATION_TIMEOUT, |cluster| {
+        cluster.replicas("t", 0).len() == 4
+    });
+    cluster.wait_in_sync("t", FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 3);
+    let directories =
+        [1, 2].into_iter().flat_map(|node| fs::read_dir(cluster.data_dir(node).join("data")).unwrap());
+    let names = Vec::from_iter(directories.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
+    assert!(names.iter().any(|name| name.ends_with(".replaced-stray")), "{names:?}");
 }
 
 #[test]
