@@ -37,7 +37,8 @@ pub struct ReassignmentReport {
     pub index: RaftIndex,
     /// The replicas that this assignment removes, or `None` if the sending node does not report them. The
     /// target alone does not identify an assignment. A later assignment may have the same target but remove
-    /// more replicas, because a replica may have become a member before its addition was cancelled.
+    /// more replicas, because a replica may have become a member before its addition was cancelled. A repaired leader
+    /// that needs the reassignment to start again reports the new replicas here.
     #[serde(default)]
     pub going: Option<Vec<Replica>>,
 }

@@ -14,9 +14,10 @@ use chronik_tests::store::{
     TIERED_TOPIC_CONFIGS, TIMEOUT, files_below, list_offset, objects_below, wait_until_remote,
 };
 use chronik_tests::topics::{alter, create_replicated, delete, delete_records};
-use chronik_tests::{http, lock, paths};
+use chronik_tests::{http, lock, paths, program};
 use chronik_wal::records::BatchBuilder;
 use serde_json::Value;
+use tempfile::TempDir;
 
 const COMPACTED: [(&str, &str); 4] = [
     ("cleanup.policy", "compact"),
@@ -157,23 +158,48 @@ fn a_restored_compacted_partition_starts_empty_whether_or_not_its_objects_still_
     [true, false].into_iter().for_each(lose_a_restored_partition);
 }
 
-fn lose_a_restored_partition(are_objects_gone: bool) {
-    let _machine = lock::machine_shared();
+/// Restores a cluster whose compacted topic `table` has one replica, and the key `old`.
+fn restore_table() -> (Fixture, TempDir) {
     let directory = paths::scratch("restored-and-lost");
     let bucket = directory.path().join("bucket");
     let cluster = Cluster::start_with("restored-and-lost", options(bucket.to_str().unwrap()));
     let mut fixture = Fixture { cluster, bucket: bucket.clone(), events: Default::default() };
     fixture.cluster.create_on_nodes("table", &[&[3]], &COMPACTED);
-    fixture.set_key("old", Some("value"));
+    // A small record would stay in the WAL.
+    fixture.set_key("old", Some(&"x".repeat(900_000)));
     eventually("the record is backed up", TIMEOUT, || !objects_below(&bucket).is_empty());
     fixture.lose_all_disks();
     fixture.cluster.run_command(&format!("cluster restore --from {}", bucket.display()));
     assert_eq!(fixture.table().len(), 1);
+    (fixture, directory)
+}
 
+#[test]
+fn a_restored_compacted_partition_whose_log_is_empty_after_a_recovery_copies_its_objects_again() {
+    let _machine = lock::machine_shared();
+    let (mut fixture, _directory) = restore_table();
     let cluster = &mut fixture.cluster;
+    let node = cluster.leader("table", 0);
+    let files = cluster.data_dir(node).join("data/table-0");
+    eventually("the record is in a file", TIMEOUT, || files.exists());
+    (1..=3).for_each(|id| _ = cluster.stop(id));
+    std::fs::remove_dir_all(files).unwrap();
+    for command in ["log repair --accept-loss", "cluster recover --unsafe --yes"] {
+        let mut server = Command::new(server_binary());
+        program::run(command, server.args(command.split(' ')).arg("--data-dir").arg(cluster.data_dir(node)));
+    }
+    cluster.restart(node);
+    fixture.set_key("new", Some("value"));
+    assert_eq!(Vec::from_iter(fixture.table().into_keys()), ["new", "old"]);
+}
+
+fn lose_a_restored_partition(are_objects_gone: bool) {
+    let _machine = lock::machine_shared();
+    let (mut fixture, _directory) = restore_table();
+    let (cluster, bucket) = (&mut fixture.cluster, &fixture.bucket);
     cluster.allow_in_log("object store");
     if are_objects_gone {
-        objects_below(&bucket).into_iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
+        objects_below(bucket).into_iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
     }
     let node = cluster.leader("table", 0);
     cluster.kill(node);

@@ -49,7 +49,7 @@ impl ObjectList {
         }
     }
 
-    /// Returns the offset up to which the leader copies records from the objects to the log, after a restore.
+    /// Returns the offset up to which the leader copies records from the objects to the log.
     #[must_use]
     pub fn replay_end(&self) -> KafkaOffset {
         self.replay_end

@@ -1,7 +1,7 @@
-//! Converts the batches of a compacted partition's backup into the batches of the restored log. Pure.
+//! Converts the batches of objects into those of a log that was restored, or that ends before its objects. Pure.
 //!
-//! Records keep their offsets. The producers of the lost cluster are gone, so batches lose their producer id.
-//! Aborted records and transaction markers become empty batches, as compaction would leave them.
+//! Records keep their offsets. The state of their producers is gone, so batches lose their producer id. Aborted records and
+//! transaction markers become empty batches, as compaction would leave them, unless a marker ends a transaction in the log.
 //!
 //! Invariant: the result covers the requested offsets exactly, without gaps.
 

@@ -21,8 +21,8 @@ use crate::state::{MetadataReplicas, Partition, same_members};
 const REPLICATION_INCREASES_MAX: usize = 10;
 
 impl Controller {
-    /// Completes a partition's reassignment after its leader has reached this Raft membership. Ignored if the
-    /// assignment has changed since.
+    /// Completes a partition's reassignment after its leader has reached this Raft membership, or starts it again after a
+    /// repair. Ignored if the assignment has changed since.
     pub fn plan_reassignment_completion(
         &mut self,
         topic: &Uuid,

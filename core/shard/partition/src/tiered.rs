@@ -61,7 +61,7 @@ pub fn restored_state(start: &PartitionStart) -> Option<(LogStart, Bytes)> {
 }
 
 impl Partition {
-    /// Returns whether records are still being copied from the store to this partition's log, after a restore.
+    /// Returns whether records are still being copied from the store to this partition's log.
     #[must_use]
     pub fn is_being_restored(&self) -> bool {
         self.objects().is_some_and(|list| self.high_watermark < list.replay_end())

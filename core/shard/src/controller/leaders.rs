@@ -13,7 +13,7 @@
 //! Shard 0 only. Invariants: an event from an older term changes nothing; the absence of a leader is never
 //! announced.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::snapshot::SnapshotBuilder;
 use chronik_core_metadata::state::Change;
@@ -259,9 +259,9 @@ impl ControllerHost {
         // An older version announces nothing after it has joined, unless it leads a partition.
         self.leaders.empty_nodes.retain(|_, asked_ms| *asked_ms + ANNOUNCE_ALL_EVERY_MS > now_ms);
         // After RemoveRaftVoter, a broker gets no more metadata. It must be given neither clients nor partitions.
-        let voters = self.state.metadata_replicas().target();
-        let has_left_quorum =
-            |node: NodeId| !voters.is_empty() && voters.iter().all(|voter| voter.node != node);
+        let voters =
+            BTreeSet::from_iter(self.state.metadata_replicas().target().iter().map(|voter| voter.node));
+        let has_left_quorum = |node: NodeId| !voters.is_empty() && !voters.contains(&node);
         let is_self_fenced = context.health.of(context.node).is_self_fenced
             || has_left_quorum(context.node) && self.state.brokers().contains_key(&context.node);
         self.builder.set_broker_reachable(context.node, !is_self_fenced);
@@ -279,7 +279,7 @@ impl ControllerHost {
             }
             let since_ms = *self.leaders.down_since.entry(node).or_insert(now_ms);
             // An isolated node cannot tell which brokers are up, so it lists all of them rather than none.
-            let fenced = can_reach_controller && since_ms + FENCE_AFTER_MS <= now_ms;
+            let fenced = can_reach_controller && since_ms + FENCE_AFTER_MS <= now_ms || has_left_quorum(node);
             self.builder.set_broker_reachable(node, !fenced);
         }
         if due {

@@ -152,7 +152,8 @@ impl Shard {
         let last_index = opened.entries.last().map_or(opened.files.written().index, |entry| entry.index);
         // `log repair` or `cluster recover` may have left a log that ends before its object list.
         let shortened = Checkpoint::for_shorter_log(&state.snapshot_data, state.log_start.index, last_index);
-        if let Some(data) = shortened.filter(|_| is_sole_voter(&state)) {
+        let has_one_voter = is_sole_voter(&state);
+        if let Some(data) = shortened.filter(|_| has_one_voter) {
             state.snapshot_data = data;
             context.wal.put_state(group, &state);
         }
@@ -173,7 +174,7 @@ impl Shard {
         // A producer snapshot beyond the log end covers entries that a repair discarded, and no other replica can restore them.
         // It would show transactions as ended that are open in the log.
         let key = PartitionKey(topic.id, partition_index as i32);
-        let is_only_copy = is_sole_voter(&state) || context.snapshot.awaited_recovery(key).is_some();
+        let is_only_copy = has_one_voter || context.snapshot.awaited_recovery(key).is_some();
         partition.recover_producers(
             disk,
             opened.snapshot.filter(|snapshot| !is_only_copy || snapshot.offset <= log_end),

@@ -188,6 +188,20 @@ impl ShardContext {
         Ok(RemoteBatches { data: block.data.slice(start..end), next, aborted })
     }
 
+    /// Returns the end of the block, object or run of objects that contains `offset`, if it has failed to load.
+    pub(crate) fn unreadable_until(
+        &mut self,
+        group: RaftGroupId,
+        offset: KafkaOffset,
+    ) -> Option<KafkaOffset> {
+        self.block_at(group, offset).err().filter(|error| *error == RemoteReadError::Failed)?;
+        match self.slot_at(self.cache_key(group, Kind::Block, offset).ok()?) {
+            // The block's footer may have been evicted, and `row_at` would then return a whole run.
+            Some((key, ..)) => Some(key.end_offset),
+            None => Some(self.row_at(group, offset).ok()??.next()),
+        }
+    }
+
     /// Loads the blocks after the one with this key, across objects. Stops before unread data would exceed
     /// half of the cache, so that requested blocks still fit.
     fn read_ahead(&mut self, mut cursor: Key) {

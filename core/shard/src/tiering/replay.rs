@@ -10,6 +10,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::membership::TERM_INCREASE;
 use chronik_raft::driver::Proposal;
 use chronik_wal::batch;
@@ -23,10 +24,10 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::Task;
 use crate::context::ShardContext;
-use crate::remote::{RemoteReadError, StoreRequester};
+use crate::remote::StoreRequester;
 
-/// Covers the offsets of an object that is missing or corrupt with empty batches, and returns the newest object. A restored
-/// partition does so only after a recovery, and for all remaining objects, which may be outdated; at once if it starts empty.
+/// Continues after a block or an object that is missing or corrupt, and returns the newest object if it did. A restored
+/// partition does so only after a recovery or a repair. It leaves out all its objects if a recovery starts it empty.
 ///
 /// A directory that is not mounted lacks all objects, so the read must fail again after the store was seen at the log end
 /// `store_seen_at`.
@@ -39,40 +40,53 @@ pub(super) fn skip_missing_backup(
     let is_missing = context.remote.missing_backups.remove(&group);
     let partition = context.partitions.get(&group)?;
     let (list, from) = (partition.objects()?, context.driver.log_end_offset(group)?);
-    let (last, replay_end, name) = (list.last(), list.replay_end(), partition.name.clone());
+    let (last, replay_end, name) = (list.last(), list.replay_end(), &partition.name);
     let restored = context.snapshot.store.restored.get(&name.topic_id);
     let restored_term = restored.and_then(|topic| topic.origins.last()).map(|origin| origin.below_term);
     // Only a recovery or a repair accepts that loss. A partition that has uploaded objects itself replays for no other reason.
     let restored_term = restored_term.filter(|restored| last.term <= *restored);
-    if restored_term.is_some_and(|restored| term.0 < restored.0 + TERM_INCREASE) {
+    if from >= replay_end || restored_term.is_some_and(|restored| term.0 < restored.0 + TERM_INCREASE) {
         return None;
     }
-    if restored_term.is_none() || from > partition.log_start {
-        // The failure may be that of a read-ahead.
-        let is_next_lost = is_missing
-            && matches!(context.read_remote(group, from, replay_end, 0, true), Err(RemoteReadError::Failed));
-        if is_next_lost && store_seen_at != Some(from) {
-            let request = StoreRequest::Head(context.cluster_path(layout::IDENTITY));
-            context.send_to_store(StoreRequester::Task(group, Task::HeadStore(from)), request);
-        }
-        if !is_next_lost || store_seen_at != Some(from) {
-            return None;
-        }
+    let recovery = context.snapshot.recovery(PartitionKey(name.topic_id, name.index));
+    if restored_term.is_some() && recovery.is_some_and(|recovery| recovery.source.is_none()) {
+        propose_gap(context, group, term, from..replay_end, true);
+        return Some(last);
     }
-    let end = match restored_term {
-        Some(_) => replay_end,
-        None => context.row_at(group, from).ok()??.next().min(replay_end),
-    };
-    let batches = gap_batches(&context.partitions[&group].producers, from..end, term, context.now.wall_ms);
-    tracing::warn!(
-        topic = &*name.topic,
-        partition = name.index,
-        from = from.0,
-        end = end.0,
-        "this recovered or repaired partition continues without the records of objects that are missing or corrupt"
-    );
-    propose_all(context, group, batches);
+    // The failure may be that of a read-ahead.
+    let end = is_missing.then(|| context.unreadable_until(group, from)).flatten()?;
+    if store_seen_at != Some(from) {
+        let request = StoreRequest::Head(context.cluster_path(layout::IDENTITY));
+        context.send_to_store(StoreRequester::Task(group, Task::HeadStore(from)), request);
+        return None;
+    }
+    propose_gap(context, group, term, from..end.min(replay_end), true);
     Some(last)
+}
+
+/// Proposes [`gap_batches`]. `is_loss` is false for offsets below the log start.
+fn propose_gap(
+    context: &mut ShardContext,
+    group: RaftGroupId,
+    term: Term,
+    offsets: Range<KafkaOffset>,
+    is_loss: bool,
+) {
+    let partition = &context.partitions[&group];
+    let batches = gap_batches(&partition.producers, offsets.clone(), term, context.now.wall_ms);
+    let end =
+        batches.last().and_then(|data| batch::peek(data).ok()).map_or(offsets.end, |info| info.next_offset());
+    if is_loss || end > offsets.end {
+        tracing::warn!(
+            topic = &*partition.name.topic,
+            partition = partition.name.index,
+            from = offsets.start.0,
+            end = end.0,
+            "this recovered or repaired partition continues without the records at these offsets, which could not be \
+             copied from the object store; the transactions that were open there are aborted"
+        );
+    }
+    propose_all(context, group, batches);
 }
 
 /// Appends the next block, if it is loaded and there is memory for it. Each commit and each load causes the
@@ -89,8 +103,7 @@ pub(super) fn append_next_block(context: &mut ShardContext, group: RaftGroupId, 
     }
     let deleted = from..context.partitions[&group].log_start.min(end);
     if !deleted.is_empty() {
-        let batches = gap_batches(&context.partitions[&group].producers, deleted, term, context.now.wall_ms);
-        return propose_all(context, group, batches);
+        return propose_gap(context, group, term, deleted, false);
     }
     let Ok(read) = context.read_remote(group, from, end, usize::MAX, true) else { return };
     let bytes = read.data.len();

@@ -97,7 +97,8 @@ impl fmt::Display for Report {
                     f,
                     "Repaired partitions: {count}. Start the node; consumers positioned beyond a new end \
                      offset will detect the truncation. A transaction whose marker is lost blocks read_committed consumers: \
-                     find it with `kafka-transactions find-hanging`."
+                     find it with `kafka-transactions find-hanging`. If it was in the object store and cannot be read there, \
+                     the transaction is aborted, even if it was committed and its records survive."
                 )
             }
             false => writeln!(

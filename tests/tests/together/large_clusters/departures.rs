@@ -76,9 +76,14 @@ fn a_node_that_has_left_the_metadata_quorum_gets_no_new_partitions() {
     cluster.run_command("topic delete only-copy");
     assert_eq!(remove(&cluster), 0);
     cluster.wait("it counts as down", FORMATION_TIMEOUT, is_down);
-    cluster.run_command("topic create t --partitions 5 --replicas 1");
-    (0..5).for_each(|partition| cluster.fill("t", partition, 1, 10));
-    assert_eq!(cluster.readable("t"), 5);
+    for topic in ["while-it-runs", "just-after-its-end"] {
+        cluster.run_command(&format!("topic create {topic} --partitions 5 --replicas 1"));
+        (0..5).for_each(|partition| cluster.fill(topic, partition, 1, 10));
+        assert_eq!(cluster.readable(topic), 5);
+        if cluster.running_ids().contains(&5) {
+            cluster.kill(5);
+        }
+    }
 }
 
 #[test]

@@ -206,28 +206,21 @@ impl Controller {
             );
             return Err(EntryError::new(ResponseError::VoterNotFound, message));
         }
-        self.check_drained(node, context)?;
-        // If it returned, it could neither register nor hand over a partition of which it has the only copy.
-        if replica_count(&self.speculative, node) > 0 {
-            let message = format!(
-                "Node {node} holds replicas: move them away first (chronik-server cluster drain {node})."
-            );
-            return Err(EntryError::new(ResponseError::InvalidRequest, message));
-        }
-        Ok(remaining_voters)
+        // A node that is down is no exception. If it returned, it could neither register nor hand over a partition of which
+        // it has the only copy.
+        self.check_drained(node).map(|()| remaining_voters)
     }
 
-    fn check_drained(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), EntryError> {
+    fn check_drained(&self, node: NodeId) -> Result<(), EntryError> {
         let hosted_replicas = replica_count(&self.speculative, node);
         let message = match (hosted_replicas, survivor_count(&self.speculative, node)) {
-            _ if context.snapshot.fenced.contains(&node) => return Ok(()),
             (0, 0) => return Ok(()),
             (0, survivors) => format!(
                 "Node {node} has the second copy of {survivors} recovered partition(s): wait until they have been copied to their \
                  new replicas."
             ),
             _ => format!(
-                "Node {node} is up and holds {hosted_replicas} replica(s): move them away first (chronik-server cluster drain {node})."
+                "Node {node} holds {hosted_replicas} replica(s): move them away first (chronik-server cluster drain {node})."
             ),
         };
         Err(EntryError::new(ResponseError::InvalidRequest, message))
@@ -269,7 +262,10 @@ impl Controller {
             let message = format!("Broker {node} is the last one in the cluster and cannot be unregistered");
             return Err(EntryError::new(ResponseError::InvalidRequest, message));
         }
-        self.check_drained(node, context)
+        match context.snapshot.fenced.contains(&node) {
+            true => Ok(()),
+            false => self.check_drained(node),
+        }
     }
 }
 
