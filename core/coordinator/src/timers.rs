@@ -28,6 +28,8 @@ pub(super) enum TimerKey {
     Call(u64),
     /// The next refresh of a share group's partition positions.
     Positions(Name),
+    /// The next step in matching subscription patterns with topic names.
+    Pattern,
 }
 
 /// Deadlines by key. Scheduling a key again replaces its deadline.

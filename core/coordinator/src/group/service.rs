@@ -274,6 +274,7 @@ impl GroupCoordinator {
                 TimerKey::ShareCoordinatorRequest(number) => self.on_share_request_timer(number),
                 TimerKey::Call(call) => self.reject_call(call, ResponseError::CoordinatorNotAvailable),
                 TimerKey::Positions(group) => self.on_positions_timer(&group),
+                TimerKey::Pattern => self.on_pattern_timer(),
             }
         }
     }

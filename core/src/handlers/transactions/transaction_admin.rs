@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use chronik_net::codec::messages::describe_transactions_response::{TopicData, TransactionState};
 use chronik_net::codec::messages::list_transactions_response::TransactionState as ListedState;
@@ -14,6 +15,7 @@ use chronik_net::codec::messages::{
     ListTransactionsResponse, ProducerId, TopicName, TransactionalId, WriteTxnMarkersResponse,
 };
 use chronik_net::codec::{ErrorCode, Response, StrBytes, WriteTxnMarkersRequest};
+use chronik_net::rt::executor::yield_now;
 use chronik_wal::records::Marker;
 use regex::RegexBuilder;
 
@@ -32,6 +34,9 @@ const TRANSIENT_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
 
 /// Maximum size of a compiled pattern. A larger one would take the shard milliseconds to compile.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
+
+/// Time after which matching lets the shard's other tasks run.
+const MATCHING_STEP: Duration = Duration::from_millis(1);
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -118,10 +123,18 @@ pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsR
         }
     }
     views.retain(|view| {
-        !is_filter_unsatisfiable
-            && (producers.is_empty() || producers.contains(&view.producer.id))
-            && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&view.id))
+        !is_filter_unsatisfiable && (producers.is_empty() || producers.contains(&view.producer.id))
     });
+    if let Some(pattern) = pattern {
+        let mut yielded_at = Instant::now();
+        for view in std::mem::take(&mut views) {
+            views.extend(pattern.is_match(&view.id).then_some(view));
+            if yielded_at.elapsed() > MATCHING_STEP {
+                yield_now().await;
+                yielded_at = Instant::now();
+            }
+        }
+    }
     views.sort_by(|one, other| one.id.cmp(&other.id));
     let listed = |view: &TransactionView| {
         ListedState::default()

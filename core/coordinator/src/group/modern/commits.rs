@@ -9,6 +9,7 @@ use kafka_protocol::messages::OffsetCommitRequest;
 
 use super::group::ModernGroup;
 use super::member::{Member, UnitSource};
+use super::patterns::Pattern;
 use super::{Kind, ModernGroups};
 use crate::group::appends::Completion;
 use crate::group::offsets::expiry::EXPIRY_GROUPS_PER_TICK;
@@ -133,8 +134,11 @@ impl GroupCoordinator {
         let ids: Vec<Name> = groups_to_scan.map(|(id, _)| id.clone()).collect();
         for id in &ids {
             let group = &self.modern.groups[id];
+            let has_unknown_topics = group.patterns.values().any(Pattern::is_being_evaluated);
             let expired = self.expired_offsets(id, |topic, value| {
-                !group.is_subscribed(topic) && self.is_retention_elapsed(value, value.commit_timestamp_ms)
+                !has_unknown_topics
+                    && !group.is_subscribed(topic)
+                    && self.is_retention_elapsed(value, value.commit_timestamp_ms)
             });
             let should_delete =
                 expired.is_all_expired && group.members.is_empty() && group.share_topics.is_empty();

@@ -45,7 +45,7 @@ mod streams;
 mod target;
 mod topology;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -81,6 +81,8 @@ pub(crate) struct ModernGroups {
     share_requests: ShareCoordinatorRequests,
     /// The last group checked by the expiry scan in progress.
     expiry_cursor: Option<Name>,
+    /// The group and the text of each subscription pattern that has topic names left to check.
+    unfinished_patterns: VecDeque<(Name, Name)>,
 }
 
 /// The client that sent a request.

@@ -162,6 +162,29 @@ fn a_regex_matches_whole_names_of_topics_that_the_member_may_describe() {
 }
 
 #[test]
+fn a_large_regex_is_matched_in_steps_and_takes_effect_as_a_whole() {
+    let mut harness = Harness::modern();
+    (10..110).for_each(|id| harness.set_topic(&format!("{}.{id}.events", "x".repeat(80)), id, 1));
+    let text = Vec::from_iter((100..400).map(|id| format!(r".*\.{id}\..*"))).join("|");
+    let join = || ConsumerHeartbeat {
+        topic_names: None,
+        topic_regex: Some(text.as_str().into()),
+        ..heartbeat("a", 0, &[])
+    };
+    for (wait_ms, count) in [(0, 0), (10, 0), (1_000, 10)] {
+        harness.advance(wait_ms);
+        assert_eq!(harness.consumer_heartbeat(join()).unwrap().1.len(), count, "after {wait_ms} ms");
+    }
+    // A new coordinator keeps the stored result until it has its own.
+    harness.fail_over_with_rewritten_log();
+    harness.set_topic("new.200.events", 200, 1);
+    for (wait_ms, count) in [(0, 10), (1_000, 11)] {
+        harness.advance(wait_ms);
+        assert_eq!(harness.consumer_heartbeat(join()).unwrap().1.len(), count, "after {wait_ms} ms");
+    }
+}
+
+#[test]
 fn an_invalid_heartbeat_writes_no_records() {
     let (mut harness, valid_heartbeat) = (Harness::modern(), || heartbeat("a", 0, &[]));
     for (invalid_heartbeat, code) in [
