@@ -275,7 +275,11 @@ impl GroupRequest {
         let option_fits = |text: &Option<StrBytes>| text.as_deref().is_none_or(fits);
         // A member id is the client id or instance id followed by a dash and a UUID.
         let prefix_fits = |text: &str| text.len() <= STRING_BYTES_MAX - 37;
+        let keys_fit = |group: &str, count: usize| group.len() * count <= GROUP_ID_BYTES_PER_WRITE_MAX;
         match &self.kind {
+            RequestKind::OffsetDelete(request) => {
+                keys_fit(&request.group_id, request.topics.iter().map(|topic| topic.partitions.len()).sum())
+            }
             RequestKind::JoinGroup(request) => {
                 fits(&request.group_id)
                     && fits(&request.member_id)
@@ -288,6 +292,10 @@ impl GroupRequest {
             }
             RequestKind::OffsetCommit(request) | RequestKind::MirroredCommit(request) => {
                 fits(&request.group_id)
+                    && keys_fit(
+                        &request.group_id,
+                        request.topics.iter().map(|topic| topic.partitions.len()).sum(),
+                    )
                     && request.topics.iter().all(|topic| {
                         fits(&topic.name)
                             && topic
@@ -298,6 +306,10 @@ impl GroupRequest {
             }
             RequestKind::TxnOffsetCommit(request) => {
                 fits(&request.group_id)
+                    && keys_fit(
+                        &request.group_id,
+                        request.topics.iter().map(|topic| topic.partitions.len()).sum(),
+                    )
                     && request.topics.iter().all(|topic| {
                         fits(&topic.name)
                             && topic.partitions.iter().all(|row| option_fits(&row.committed_metadata))
@@ -409,6 +421,9 @@ pub(super) fn offset_fetch_groups(
     });
     vec![OffsetFetchRequestGroup::default().with_group_id(request.group_id.clone()).with_topics(topics)]
 }
+
+/// Maximum product of a group id's length and the partitions of one request, each of which gets a record with that id.
+const GROUP_ID_BYTES_PER_WRITE_MAX: usize = 32 << 20;
 
 /// First OffsetFetch version that supports UNSTABLE_OFFSET_COMMIT (KIP-447).
 const VERSION_WITH_UNSTABLE_OFFSET_COMMIT: i16 = 7;

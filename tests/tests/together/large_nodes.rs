@@ -11,6 +11,7 @@ use chronik_tests::process::{eventually, status_kib};
 use chronik_tests::records::{batch, now_ms, read_all};
 use chronik_tests::store::list_offset;
 use chronik_tests::topics::{create, try_alter};
+use chronik_tests::transactions::find_coordinator;
 use chronik_tests::wire::{Connection, produce_request};
 use chronik_wal::compress::{Compression, CompressionLevels};
 use chronik_wal::records::{BatchBuilder, recompress};
@@ -152,6 +153,56 @@ fn requests_with_very_many_elements_stay_within_the_memory() {
                 });
             }
         });
+    }
+}
+
+#[test]
+fn repeated_partitions_and_long_names_are_not_multiplied() {
+    const REPETITIONS: usize = 20_000;
+    let _machine = lock::machine_shared();
+    let mut broker = Broker::start_with("repeated-elements", Options::default().argument("--memory=256MiB"));
+    let mut connection = broker.connect();
+    create(&mut connection, "t", 1, &[]);
+    connection.produce("t", 0, batch(&["record"])).unwrap();
+    find_coordinator(&mut connection, 0, "g");
+    let string = |text: &str| [&(text.len() as i16).to_be_bytes(), text.as_bytes()].concat();
+    let long = string(&"x".repeat(32_000));
+    let of_topic = |name: &[u8], partition: &[u8], count: usize| {
+        [&1_i32.to_be_bytes(), name, &(count as i32).to_be_bytes(), &partition.repeat(count)].concat()
+    };
+    let of_t = |partition: &[u8]| of_topic(&string("t"), partition, REPETITIONS);
+    // Generation −1, no member id, and the default retention.
+    let committer = [&[0xff; 4][..], &[0; 2], &[0xff; 8]].concat();
+    let offset = [&[0; 12][..], &string(&"m".repeat(4_000))].concat();
+    let fetch_limits = [[-1, 0, 1, 1 << 20].map(i32::to_be_bytes).concat(), vec![0]].concat();
+    let unknown = of_topic(&long, &[0; 4], REPETITIONS);
+    for (api, version, body, response_bytes_max) in [
+        (
+            ApiKey::OffsetCommit,
+            2,
+            [&string("g")[..], &committer, &of_topic(&string("t"), &offset, 1)].concat(),
+            100,
+        ),
+        (ApiKey::OffsetFetch, 1, [string("g"), of_t(&[0; 4])].concat(), 1 << 20),
+        (ApiKey::OffsetCommit, 2, [&long[..], &committer, &of_t(&[0; 14])].concat(), 1 << 20),
+        (ApiKey::AddPartitionsToTxn, 0, [&string("id")[..], &[0; 10], &unknown].concat(), 1 << 20),
+        (ApiKey::ElectLeaders, 0, [&unknown[..], &1_000_i32.to_be_bytes()].concat(), 8 << 20),
+        (
+            ApiKey::Fetch,
+            4,
+            [fetch_limits, of_t(&[0, 0, 0, 1].map(i32::to_be_bytes).concat())].concat(),
+            1_000,
+        ),
+        (ApiKey::ListOffsets, 1, [&[0xff; 4][..], &of_t(&[0; 12])].concat(), 1 << 20),
+    ] {
+        let header =
+            [&api.key().to_be_bytes()[..], &i16::to_be_bytes(version), b"\0\0\0\x01\xff\xff"].concat();
+        let frame = [&((header.len() + body.len()) as u32).to_be_bytes()[..], &header, &body].concat();
+        connection.send_raw(&frame).unwrap();
+        let response_bytes = connection.receive().unwrap().len();
+        assert!(response_bytes <= response_bytes_max, "{api:?}: the response has {response_bytes} bytes");
+        let peak_mib = status_kib(broker.process().id(), "VmHWM") / 1024;
+        assert!(peak_mib <= 400, "{api:?}: the process had {peak_mib} MiB");
     }
 }
 

@@ -38,6 +38,9 @@ pub(super) fn check_supported(state: &crate::state::MetadataState, binding: &Bin
     }
 }
 
+/// Number of bindings that the response to a DeleteAcls lists again for later filters, after which no more filters are applied.
+const REPEATED_BINDINGS_MAX: usize = 10_000;
+
 impl Controller {
     /// Plans CreateAcls. Creating an existing binding is not an error.
     pub fn plan_create_acls(
@@ -90,8 +93,13 @@ impl Controller {
         let mut removed = BTreeSet::new();
         let existing_acls = self.speculative.security().acls.clone();
         let mut results = Vec::with_capacity(request.filters.len());
+        let mut listed_count = 0;
         for requested in &request.filters {
             let found = self.require_security_feature().and_then(|()| {
+                if listed_count - removed.len() > REPEATED_BINDINGS_MAX {
+                    let reason = "The earlier filters of this request overlap too much: send this one in another request.";
+                    return Err(EntryError::new(ResponseError::PolicyViolation, reason.to_owned()));
+                }
                 let filter = filter(requested)
                     .map_err(|reason| EntryError::new(ResponseError::InvalidRequest, reason))?;
                 Ok(existing_acls.find(&filter))
@@ -100,6 +108,7 @@ impl Controller {
             results.push(match found {
                 Ok(found) => {
                     let rows = found.iter().map(matching_row).collect();
+                    listed_count += found.len();
                     removed.extend(found);
                     row.with_error_message(None).with_matching_acls(rows)
                 }

@@ -180,8 +180,11 @@ impl Partition {
     ) -> impl Iterator<Item = (BatchInfo, &'a Bytes)> {
         let written = self.files.written().index;
         tail.into_iter()
-            .flat_map(|tail| tail.entries(tail.first_index(), tail.last_index().next(), u64::MAX))
-            .filter(move |entry| entry.index > written && entry.index <= self.applied)
+            .flat_map(move |tail| {
+                let end = tail.last_index().next();
+                tail.entries(written.next().clamp(tail.first_index(), end), end, u64::MAX)
+            })
+            .filter(|entry| entry.index <= self.applied)
             .filter(|entry| entry.kind == EntryKind::Batch)
             .filter_map(|entry| peek(&entry.data).ok().map(|info| (info, &entry.data)))
             .filter(move |(info, _)| info.next_offset() > self.log_start && info.base_offset < end)

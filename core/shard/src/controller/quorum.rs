@@ -65,14 +65,16 @@ pub fn describe(
     });
     let requested: Vec<(&str, i32)> = partitions.collect();
     if requested != [(CLUSTER_METADATA, 0)] {
-        let reject = |(name, index): &(&str, i32)| {
-            quorum_topic(name, quorum_error(*index, ResponseError::UnknownTopicOrPartition))
-        };
-        return response.with_topics(requested.iter().map(reject).collect());
+        let topics = request.topics.iter().map(|topic| {
+            let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
+            let errors = indexes.map(|index| quorum_error(index, ResponseError::UnknownTopicOrPartition));
+            quorum_topic(&topic.topic_name, errors.collect())
+        });
+        return response.with_topics(topics.collect());
     }
     let Some(view) = view else {
         let partition = quorum_error(0, ResponseError::NotLeaderOrFollower);
-        return response.with_topics(vec![quorum_topic(CLUSTER_METADATA, partition)]);
+        return response.with_topics(vec![quorum_topic(CLUSTER_METADATA, vec![partition])]);
     };
     let replica_states = |is_voter: bool| {
         let members = view.members.iter().filter(move |member| member.is_voter == is_voter);
@@ -86,7 +88,7 @@ pub fn describe(
         .with_current_voters(replica_states(true))
         .with_observers(replica_states(false));
     response
-        .with_topics(vec![quorum_topic(CLUSTER_METADATA, partition)])
+        .with_topics(vec![quorum_topic(CLUSTER_METADATA, vec![partition])])
         .with_nodes(quorum_nodes(view, snapshot))
 }
 
@@ -136,9 +138,9 @@ fn quorum_nodes(view: &QuorumView, snapshot: &Snapshot) -> Vec<Node> {
     view.members.iter().filter_map(node).collect()
 }
 
-fn quorum_topic(name: &str, partition: PartitionData) -> TopicData {
+fn quorum_topic(name: &str, partitions: Vec<PartitionData>) -> TopicData {
     let name = TopicName(StrBytes::from_string(name.to_owned()));
-    TopicData::default().with_topic_name(name).with_partitions(vec![partition])
+    TopicData::default().with_topic_name(name).with_partitions(partitions)
 }
 
 fn quorum_error(index: i32, error: ResponseError) -> PartitionData {

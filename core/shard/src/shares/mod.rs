@@ -119,7 +119,16 @@ impl ShareLeaders {
 
     /// Serves the requests that wait on changed windows, and persists those windows. Called once per step.
     pub(super) fn run(&mut self, context: &mut ShardContext) {
-        while let Some(number) = self.dirty_windows.pop_first() {
+        while !self.dirty_windows.is_empty() {
+            let windows = std::mem::take(&mut self.dirty_windows);
+            self.run_windows(context, &windows);
+        }
+    }
+
+    /// Advances each waiting request once, because that visits all its rows.
+    fn run_windows(&mut self, context: &mut ShardContext, windows: &BTreeSet<u64>) {
+        let mut windows_by_request = BTreeMap::<u64, Vec<u64>>::new();
+        for &number in windows {
             let Some(share_partition) = self.partitions.get_mut(&number) else { continue };
             if !share_partition.is_leader(context) || share_partition.is_idle(context) {
                 self.close(context, number, ErrorCode::NotLeaderOrFollower);
@@ -128,11 +137,17 @@ impl ShareLeaders {
             share_partition.refresh_window(context);
             // ORDER: before the fetches, which would discard a chunk that was read for the dead letters.
             share_partition.advance_dead_letters(context, &mut self.writers, &mut self.stats);
-            for request in share_partition.waiting_requests.clone() {
-                let has_records = self.partitions[&number].deliverable_range(context).is_some();
-                self.advance(context, request, has_records);
+            for request in &share_partition.waiting_requests {
+                windows_by_request.entry(*request).or_default().push(number);
             }
-            let Some(share_partition) = self.partitions.get_mut(&number) else { continue };
+        }
+        for (request, numbers) in windows_by_request {
+            let mut changed = numbers.iter().filter_map(|number| self.partitions.get(number));
+            let has_records = changed.any(|one| one.deliverable_range(context).is_some());
+            self.advance(context, request, has_records);
+        }
+        for number in windows {
+            let Some(share_partition) = self.partitions.get_mut(number) else { continue };
             self.stats.exhausted += share_partition
                 .window
                 .as_mut()

@@ -130,7 +130,7 @@ fn applied_changes(request: &Request, response: &Response) -> (&'static str, Vec
         }
         (_, Response::AlterPartitionReassignments(response)) => {
             let rows = response.responses.iter().flat_map(|topic| {
-                let partitions = topic.partitions.iter();
+                let partitions = topic.partitions.iter().filter(|row| is_applied(row.error_code));
                 partitions
                     .map(|row| (row.error_code, format!("{} {}", quoted(&topic.name), row.partition_index)))
             });
@@ -138,7 +138,7 @@ fn applied_changes(request: &Request, response: &Response) -> (&'static str, Vec
         }
         (_, Response::ElectLeaders(response)) => {
             let rows = response.replica_election_results.iter().flat_map(|topic| {
-                let partitions = topic.partition_result.iter();
+                let partitions = topic.partition_result.iter().filter(|row| is_applied(row.error_code));
                 partitions
                     .map(|row| (row.error_code, format!("{} {}", quoted(&topic.topic), row.partition_id)))
             });
@@ -197,7 +197,8 @@ fn group_changes(request: &Request, response: &Response) -> (&'static str, Vec<S
             let rows = request.topics.iter().zip(&response.topics).flat_map(|(topic, results)| {
                 let name =
                     if topic.name.is_empty() { topic.topic_id.to_string() } else { topic.name.to_string() };
-                topic.partitions.iter().zip(&results.partitions).map(move |(one, row)| {
+                let partitions = topic.partitions.iter().zip(&results.partitions);
+                partitions.filter(|(_, row)| is_applied(row.error_code)).map(move |(one, row)| {
                     (
                         row.error_code,
                         format!(
@@ -294,6 +295,11 @@ fn applied_items(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
         _ => None,
     });
     reported.collect()
+}
+
+/// Returns whether [`applied_items`] keeps a row. Other rows may have names of 32 KiB, which are slow to format many times.
+fn is_applied(code: i16) -> bool {
+    code == 0 || code == ResponseError::RequestTimedOut.code()
 }
 
 fn quoted(name: &str) -> String {

@@ -3,6 +3,7 @@
 //!
 //! Runs on the connection's shard.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use chronik_net::codec::messages::delete_records_response::{
@@ -62,13 +63,16 @@ pub(crate) async fn scatter<P, I: Copy, A>(
 /// First ListOffsets version whose response has a leader epoch.
 const LEADER_EPOCH_MIN_VERSION: i16 = 4;
 
+/// Number of repeated partitions that a ListOffsets may have. Each can need a search of the log. Kafka accepts none.
+const REPEATED_PARTITIONS_MAX: usize = 100;
+
 /// Handles a ListOffsets request.
 pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffsetsRequest) -> Response {
     let snapshot = context.router.snapshot();
     let isolation =
         if request.isolation_level == 1 { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
     let mut response = ListOffsetsResponse::default();
-    let mut items = Vec::new();
+    let (mut items, mut requested) = (Vec::new(), BTreeSet::new());
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition in &topic.partitions {
@@ -80,7 +84,14 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
                 false => Err(ErrorCode::UnsupportedVersion),
             };
             match resolved_group {
+                Ok(group)
+                    if requested.contains(&group)
+                        && items.len() - requested.len() >= REPEATED_PARTITIONS_MAX =>
+                {
+                    result.error_code = ErrorCode::InvalidRequest.code()
+                }
                 Ok(group) => {
+                    requested.insert(group);
                     let position = (response.topics.len(), partitions.len());
                     let query = OffsetQuery {
                         group,

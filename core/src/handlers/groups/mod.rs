@@ -7,7 +7,7 @@
 pub(crate) mod find_coordinator;
 pub(crate) mod modern;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use chronik_net::codec::messages::{
 use chronik_net::codec::{ErrorCode, Request, RequestHeader, Response, StrBytes};
 use chronik_security::acl::ResourceType;
 use kafka_protocol::ResponseError;
+use uuid::Uuid;
 
 use super::context::{Connection, HandlerContext};
 use crate::coordinator::{GroupRequest, GroupResponse, RequestKind};
@@ -31,6 +32,10 @@ use crate::shard::message::{Reply, Request as ShardRequest};
 /// First OffsetFetch version that supports several groups in one request.
 pub(super) const BATCHED_OFFSET_FETCH_MIN_VERSION: i16 = 8;
 
+/// Number of repeated partitions to which an OffsetFetch responds again, as Kafka does to all. Four bytes of the request
+/// can put 4 KiB of offset metadata into the response.
+const REPEATED_PARTITIONS_MAX: usize = 100;
+
 /// First DescribeGroups version that returns the authorized operations for each group.
 const AUTHORIZED_OPERATIONS_MIN_VERSION: i16 = 3;
 
@@ -40,8 +45,11 @@ pub async fn handle(
     context: Rc<HandlerContext>,
     caller: Caller,
     access: &Access,
-    request: Request,
+    mut request: Request,
 ) -> Option<Response> {
+    if let Request::OffsetFetch(request) = &mut request {
+        limit_repeated_partitions(request);
+    }
     Some(match request {
         Request::JoinGroup(request) => {
             handle_one(&context, &caller, &request.group_id.clone(), RequestKind::JoinGroup(request)).await
@@ -177,6 +185,26 @@ fn response(reply: GroupResponse) -> Response {
     }
 }
 
+/// Removes the repetitions of a group's partition beyond [`REPEATED_PARTITIONS_MAX`].
+fn limit_repeated_partitions(request: &mut OffsetFetchRequest) {
+    let single = request.topics.iter_mut().flatten();
+    let single =
+        single.map(|topic| ((&request.group_id, &topic.name, Uuid::nil()), &mut topic.partition_indexes));
+    let batched = request.groups.iter_mut().flat_map(|group| {
+        let (id, topics) = (&group.group_id, group.topics.iter_mut().flatten());
+        topics.map(move |topic| ((id, &topic.name, topic.topic_id), &mut topic.partition_indexes))
+    });
+    let (mut requested, mut repeated_count) = (BTreeMap::<_, BTreeSet<i32>>::new(), 0);
+    for (topic, partitions) in single.chain(batched) {
+        let requested = requested.entry(topic).or_default();
+        partitions.retain(|partition| {
+            let is_new = requested.insert(*partition);
+            repeated_count += usize::from(!is_new);
+            is_new || repeated_count <= REPEATED_PARTITIONS_MAX
+        });
+    }
+}
+
 async fn fetch_offsets_of_groups(
     context: &Rc<HandlerContext>,
     caller: &Caller,
@@ -267,3 +295,35 @@ async fn list(context: &Rc<HandlerContext>, caller: &Caller, request: ListGroups
 
 #[doc(hidden)]
 pub use crate::former::names::handlers_groups::*;
+
+#[cfg(test)]
+mod tests {
+    use chronik_net::codec::messages::offset_fetch_request::{
+        OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
+    };
+
+    use super::*;
+
+    #[test]
+    fn an_offset_fetch_keeps_every_partition_and_few_repetitions() {
+        let topic =
+            OffsetFetchRequestTopic::default().with_partition_indexes([vec![0; 500], vec![1]].concat());
+        let mut request = OffsetFetchRequest::default().with_topics(Some(vec![topic.clone(), topic]));
+        limit_repeated_partitions(&mut request);
+        let kept =
+            Vec::from_iter(request.topics.into_iter().flatten().flat_map(|topic| topic.partition_indexes));
+        assert_eq!(kept, [vec![0; 1 + REPEATED_PARTITIONS_MAX], vec![1]].concat());
+
+        let group = |id| {
+            let topic = OffsetFetchRequestTopics::default().with_partition_indexes(vec![0]);
+            let id = GroupId(StrBytes::from_static_str(id));
+            OffsetFetchRequestGroup::default().with_group_id(id).with_topics(Some(vec![topic]))
+        };
+        let mut request =
+            OffsetFetchRequest::default().with_groups([vec![group("a"); 500], vec![group("b")]].concat());
+        limit_repeated_partitions(&mut request);
+        let counts = request.groups.into_iter().map(|group| group.topics.unwrap()[0].partition_indexes.len());
+        let counts = Vec::from_iter(counts);
+        assert_eq!((counts.iter().sum::<usize>(), counts[500]), (2 + REPEATED_PARTITIONS_MAX, 1));
+    }
+}

@@ -118,11 +118,11 @@ async fn add_partitions_to_transaction(
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let snapshot = context.router.snapshot();
     let rejection = |topic: &str, partition| partition_error(&snapshot, version, topic, partition);
-    let requested_partitions = transaction.topics.iter();
-    let requested_partitions = requested_partitions
-        .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name.as_str(), *partition)));
-    let partitions: Vec<(Name, i32)> =
-        requested_partitions.map(|(topic, partition)| (Name::from(topic), partition)).collect();
+    let requested_partitions = transaction.topics.iter().flat_map(|topic| {
+        let name = Name::from(topic.name.as_str());
+        topic.partitions.iter().map(move |partition| (name.clone(), *partition))
+    });
+    let partitions: Vec<(Name, i32)> = requested_partitions.collect();
     if partitions.iter().any(|(topic, partition)| rejection(topic, *partition).is_some()) {
         // The request is atomic: the valid partitions get OPERATION_NOT_ATTEMPTED.
         return results(&transaction.topics, |_, topic, partition| {

@@ -4,6 +4,8 @@
 //! each member gets. Share coordinators store the delivery state, and `share_requests` sends the requests to
 //! them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use chronik_net_codec::modern::{
     AlterShareOffsets, AlteredStart, ChangedOffsets, DeleteShareOffsets, DeletedStarts, DescribeShareOffsets,
     GroupHeartbeatResponse, GroupStarts, ModernResponse, Partitions, ShareHeartbeat, Start, TopicRows,
@@ -69,7 +71,7 @@ impl GroupCoordinator {
                 })
                 .collect()
         };
-        let (mut topics, mut keys_to_describe) = (Vec::new(), Vec::new());
+        let (mut topics, mut keys_to_describe, mut described) = (Vec::new(), Vec::new(), BTreeSet::new());
         for Partitions { of: topic_name, mut partitions, .. } in
             requested.topics.unwrap_or_else(all_initialized_partitions)
         {
@@ -79,6 +81,7 @@ impl GroupCoordinator {
             let count = share_topics
                 .and_then(|share_topics| share_topics.get(&topic_id))
                 .map_or(0, |topic| topic.initialized_count);
+            partitions.retain(|partition| count == 0 || described.insert((topic_id, *partition)));
             for (row, partition) in
                 partitions.iter().enumerate().filter(|(_, number)| (0..count as i32).contains(number))
             {
@@ -172,10 +175,14 @@ impl GroupCoordinator {
         request: &DeleteShareOffsets,
     ) -> Result<(), ApiError> {
         let topics = self.with_empty_share_group(&request.group_id, false, |this, group| {
+            let mut deleted = BTreeMap::new();
             let rows = request.topics.iter().map(|requested| {
                 let topic_id =
                     this.topics.topic(&requested.topic_name).map(|topic| topic.id).unwrap_or_default();
-                let error = match this.delete_topic_share_states(group, topic_id) {
+                let error = match *deleted
+                    .entry(topic_id)
+                    .or_insert_with(|| this.delete_topic_share_states(group, topic_id))
+                {
                     true => ApiError::default(),
                     false => ApiError::new(
                         ErrorCode::UnknownTopicOrPartition,

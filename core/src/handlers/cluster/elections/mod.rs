@@ -127,7 +127,8 @@ fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> Electio
                 Some((view, partition)) => plan.add(view, *index, partition, snapshot, election_type),
                 None => {
                     let message = match view {
-                        None => format!("No such topic as {name}"),
+                        // Every partition repeats the name, so it is cut to the longest valid length.
+                        None => format!("No such topic as {name:.249}"),
                         Some(_) => format!("No such partition as {name}-{index}"),
                     };
                     let error = Some((ResponseError::UnknownTopicOrPartition, message));

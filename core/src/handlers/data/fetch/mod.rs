@@ -11,6 +11,7 @@ mod reading;
 mod response;
 mod watches;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -145,6 +146,9 @@ fn record_bytes(outcomes: &[FetchOutcome]) -> usize {
     outcomes.iter().flat_map(|outcome| &outcome.records).map(Bytes::len).sum()
 }
 
+/// Number of partitions above which a request's repeated ones are dropped, because each would be read again.
+const UNCHECKED_PARTITIONS_MAX: usize = 256;
+
 fn session_request<'a>(
     request: &FetchRequest,
     version: i16,
@@ -159,6 +163,16 @@ fn session_request<'a>(
             let key = PartitionKey { topic: key.clone(), partition: partition.partition };
             partitions.push((key, fetch_params(partition)));
         }
+    }
+    if partitions.len() > UNCHECKED_PARTITIONS_MAX {
+        let (mut requested, mut is_first) =
+            (BTreeMap::<_, BTreeSet<i32>>::new(), Vec::with_capacity(partitions.len()));
+        for topic in &request.topics {
+            let requested = requested.entry(topic_key(&topic.topic)).or_default();
+            is_first.extend(topic.partitions.iter().map(|partition| requested.insert(partition.partition)));
+        }
+        let mut is_first = is_first.into_iter();
+        partitions.retain(|_| is_first.next() == Some(true));
     }
     let mut forgotten = Vec::new();
     for topic in &request.forgotten_topics {
