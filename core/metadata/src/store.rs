@@ -162,6 +162,13 @@ pub struct StoreState {
 }
 
 impl StoreState {
+    /// Returns the term in which the partitions of a topic begin, if it was restored. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restored_term(&self, topic: &Uuid) -> Option<Term> {
+        Some(self.restored.get(topic)?.origins.last()?.below_term)
+    }
+
     /// Applies a change. A change to a tombstone that no longer exists has no effect.
     pub(crate) fn apply(&mut self, change: &StoreChange) {
         match change {

@@ -132,6 +132,18 @@ impl ShardContext {
         partition.members.iter().filter(is_other_member).map(|one| one.node).collect()
     }
 
+    /// Returns whether the local replica leads, and has a quorum of reachable replicas that are caught up on other nodes than
+    /// `without`.
+    pub(crate) fn has_quorum_without(&self, group: RaftGroupId, without: Option<NodeId>) -> bool {
+        let is_counted = |peer: PeerId| {
+            let is_other = |node: NodeId| Some(node) != without;
+            self.driver.state(group).is_some_and(|state| state.peer == peer)
+                || self.reachable_node(group, peer).is_some_and(is_other)
+                    && self.driver.is_caught_up(group, peer)
+        };
+        self.leader_term(group).is_ok() && self.driver.is_quorum(group, is_counted)
+    }
+
     fn replica_status(&self, group: RaftGroupId, without: Option<NodeId>) -> ReplicaStatus {
         if self.corrupt.contains_key(&group) || self.lost_files.contains_key(&group) {
             return ReplicaStatus::Corrupt;
@@ -139,11 +151,6 @@ impl ShardContext {
         let driver = &self.driver;
         let (Some(partition), Some(state)) = (self.partitions.get(&group), driver.state(group)) else {
             return ReplicaStatus::Absent;
-        };
-        let is_counted = |peer: PeerId| {
-            let is_other = |node: NodeId| Some(node) != without;
-            peer == state.peer
-                || self.reachable_node(group, peer).is_some_and(is_other) && driver.is_caught_up(group, peer)
         };
         // A pending change may leave other voters than those that are counted here.
         let may_need_node = without.is_some_and(|node| {
@@ -165,7 +172,7 @@ impl ShardContext {
             is_unrepairable_choice: false,
             is_compacted: may_be_compacted(partition),
             voters: voters.copied().map(PeerId).collect(),
-            leads: self.leader_term(group).is_ok() && driver.is_quorum(group, is_counted) && !may_need_node,
+            leads: self.has_quorum_without(group, without) && !may_need_node,
         })
     }
 }

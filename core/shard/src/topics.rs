@@ -17,13 +17,13 @@ use chronik_core_metadata::names::{CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STA
 use chronik_core_metadata::snapshot::{Snapshot, TopicView};
 use chronik_core_metadata::state::{Change, Topic};
 use chronik_raft::driver::NewGroup;
-use chronik_wal::entry::{LogSink, LogStart};
+use chronik_wal::entry::LogSink;
 use chronik_wal::partition::{FileDone, FileLimits, PartitionIdentity, PartitionLog, RollPolicy};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 
 use super::Shard;
 use super::creation::CREATED_PER_STEP_MAX;
-use crate::partition::tiered::restored_state;
+use crate::partition::tiered::first_state;
 use crate::partition::{Partition, PartitionName, is_compacted, producer_limits};
 use crate::storage::Removal;
 
@@ -236,10 +236,8 @@ impl Shard {
         // A joining replica is not among the initial voters. It waits for a log entry or a snapshot to
         // promote it.
         let voters: Vec<PeerId> = partition.base.iter().map(|replica| replica.peer).collect();
-        let restored = self.context.snapshot.store.restored.get(&topic.id).and_then(|restored| {
-            let (start, data) = restored_state(restored.partitions.get(partition_index)?)?;
-            Some((LogStart { term: restored.origins.last()?.below_term, ..start }, data))
-        });
+        let restored =
+            first_state(&self.context.snapshot.store, PartitionKey(topic.id, partition_index as i32));
         let (start, snapshot_data) = restored.clone().unwrap_or_default();
         let new = NewGroup {
             group: partition.group,
@@ -427,6 +425,6 @@ pub fn replaced_directory_error(node: NodeId) -> String {
     format!(
         "node {node} was registered with another data directory, so this one cannot rejoin the cluster. Start the \
          node with that directory, which may be hidden under this disk's mount point; if it is lost, use an empty \
-         one. Keep this one if it has records that were given up: `cluster recover` on a copy makes them readable"
+         one. Keep this one if it has records that were given up: `log dump --records` reads them"
     )
 }

@@ -1,7 +1,7 @@
 //! Upgrades a cluster from an older version to this one under load, one node at a time, with one node
 //! rolled back along the way.
 //!
-//! `CHRONIK_TEST_OLDER` is the path of an older server binary: 1a1d0114 for the test with five nodes, and a commit that
+//! `CHRONIK_TEST_OLDER` is the path of an older server binary: 1a1d0114 for the tests with five nodes, and a commit that
 //! has no `write.caching` for the other.
 //! Commits before 04d62b0 also lack the consumer group protocol. With such a binary, that protocol must stay
 //! unavailable until the last node is upgraded.
@@ -14,7 +14,9 @@ use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::groups::{SHARE_RESET_EARLIEST, ShareTestMember, init_share_group, join_heartbeat};
 use chronik_tests::process::eventually;
 use chronik_tests::store::{TIERED_TOPIC_CONFIGS, list_offset};
-use chronik_tests::topics::{alter_group, create_replicated, try_alter, try_create_replicated};
+use chronik_tests::topics::{
+    alter_group, create_replicated, delete_records, try_alter, try_create_replicated,
+};
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{lock, report};
 
@@ -119,6 +121,33 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
         .output()
         .expect("it runs");
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("has version 3"), "{rejected:?}");
+}
+
+#[test]
+#[ignore = "needs the server of an older commit"]
+fn on_demand_consumers_do_not_wait_for_a_node_that_dies_before_its_upgrade() {
+    let _machine = lock::machine_shared();
+    let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
+    let mut cluster =
+        Cluster::start_with("dead-older", Options { server: Some(older), ..Options::five_nodes() });
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[("segment.bytes", "1048576")]);
+    cluster.fill("t", 0, 1, 600_000);
+    let leader = cluster.leader("t", 0);
+    delete_records(&mut cluster.connect(leader), "t", 1);
+    // The entry of that deletion is at the end of a segment, which the next record closes.
+    cluster.fill("t", 0, 1, 600_000);
+    cluster.wait("that segment is deleted", FORMATION_TIMEOUT, |cluster| {
+        let exists =
+            |node, offset| cluster.data_dir(node).join(format!("data/t-0/{offset:020}.log")).exists();
+        (1..=3).all(|node| exists(node, 1) && !exists(node, 0))
+    });
+    cluster.kill(3);
+    for node in [1, 2, 4, 5] {
+        cluster.stop(node);
+        cluster.spawn_with_binary(node, &server_binary());
+        cluster.wait_responding(node, FORMATION_TIMEOUT);
+    }
+    assert_eq!(cluster.readable("t"), 1);
 }
 
 #[test]

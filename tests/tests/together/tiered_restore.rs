@@ -193,6 +193,49 @@ fn a_restored_compacted_partition_whose_log_is_empty_after_a_recovery_copies_its
     assert_eq!(Vec::from_iter(fixture.table().into_keys()), ["new", "old"]);
 }
 
+#[test]
+fn a_restored_compacted_partition_continues_after_a_repair_without_its_objects() {
+    let _machine = lock::machine_shared();
+    let (mut fixture, _directory) = restore_table();
+    let cluster = &mut fixture.cluster;
+    cluster.allow_in_log("object");
+    let node = cluster.leader("table", 0);
+    let files = cluster.data_dir(node).join("data/table-0");
+    eventually("the record is in a file", TIMEOUT, || files.exists());
+    cluster.stop(node);
+    std::fs::remove_dir_all(files).unwrap();
+    objects_below(&fixture.bucket).into_iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());
+    let arguments = ["log", "repair", "--accept-loss", "--data-dir"];
+    program::run("log repair", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(node)));
+    cluster.restart(node);
+    fixture.set_key("new", Some("value"));
+    assert_eq!(Vec::from_iter(fixture.table().into_keys()), ["new"]);
+}
+
+#[test]
+fn a_restored_partition_keeps_its_objects_when_its_wal_is_lost() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("restored-without-wal");
+    let options = Options { shards: vec![4], ..options(bucket.path().to_str().unwrap()) };
+    let mut cluster = Cluster::start_with("restored-without-wal", options);
+    cluster.create_on_nodes("t", &[&[1]], &TIERED_TOPIC_CONFIGS);
+    cluster.fill("t", 0, 5, 10);
+    wait_until_remote(&mut cluster.connect(1), "t", 0);
+    cluster.stop(1);
+    cluster.wipe(1);
+    cluster.start_all();
+    cluster.run_command(&format!("cluster restore --from {}", bucket.path().display()));
+    cluster.stop(1);
+    (1..4)
+        .for_each(|shard| std::fs::remove_dir_all(cluster.data_dir(1).join(format!("wal/{shard}"))).unwrap());
+    let arguments = ["log", "repair", "--accept-loss", "--data-dir"];
+    let report =
+        program::run("log repair", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(1)));
+    assert!(report.contains("t-0"), "{report}");
+    cluster.restart(1);
+    assert_eq!((cluster.produce("t", 0, &["new"]).1, cluster.readable("t")), (5, 6));
+}
+
 fn lose_a_restored_partition(are_objects_gone: bool) {
     let _machine = lock::machine_shared();
     let (mut fixture, _directory) = restore_table();
@@ -203,6 +246,13 @@ fn lose_a_restored_partition(are_objects_gone: bool) {
     }
     let node = cluster.leader("table", 0);
     cluster.kill(node);
+    if !are_objects_gone {
+        // No node then knows the term of the last leader.
+        let others = cluster.running_ids();
+        others.iter().for_each(|id| cluster.kill(*id));
+        others.iter().for_each(|id| cluster.spawn(*id));
+        others.iter().for_each(|id| _ = cluster.wait_responding(*id, FORMATION_TIMEOUT));
+    }
     let command = format!("cluster recover-partitions --dead-nodes {node} --accept-loss --discard-objects");
     cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
         cluster.try_command(&command).1.contains("recovered 1")

@@ -453,7 +453,9 @@ fn recovery_term(one: &Selected<'_>, evidence: &Evidence<'_>, snapshot: &Snapsho
     let announced = snapshot.partition(&one.key.0, one.key.1).and_then(|view| view.leader);
     let announced = announced.map(|leader| u64::from(leader.epoch.0.unsigned_abs()));
     let known = reported.chain(announced).chain(one.partition.leader.map(|(term, _)| term.0)).max();
-    Term(known.filter(|term| *term > 0).map_or(BLIND_TERM_INCREASE, |term| term + TERM_INCREASE))
+    let first = snapshot.store.restored_term(&one.key.0).unwrap_or_default().0;
+    let known = known.filter(|term| *term > 0);
+    Term(known.map_or(first + BLIND_TERM_INCREASE, |term| term.max(first) + TERM_INCREASE))
 }
 
 fn next_steps(

@@ -8,7 +8,8 @@
 //! ignores a log start that a leader has sent outside the Raft log.
 
 use bytes::Bytes;
-use chronik_core_metadata::store::PartitionStart;
+use chronik_core_metadata::balancer::PartitionKey;
+use chronik_core_metadata::store::{PartitionStart, StoreState};
 use chronik_wal::entry::{EntryKind, LogEntry, LogStart};
 use chronik_wal::epochs::EpochTable;
 use chronik_wal::planted::{Bug, is_planted};
@@ -58,6 +59,18 @@ pub fn restored_state(start: &PartitionStart) -> Option<(LogStart, Bytes)> {
             Checkpoint { index, log_start, list, epochs: Vec::new() }.encode_with_producer_state(&[]),
         )
     })
+}
+
+/// Returns the Raft snapshot with which every replica of a partition begins, if the partition was restored. Internal.
+#[doc(hidden)]
+#[must_use]
+pub fn first_state(
+    store: &StoreState,
+    PartitionKey(topic, index): PartitionKey,
+) -> Option<(LogStart, Bytes)> {
+    let (start, data) =
+        restored_state(store.restored.get(&topic)?.partitions.get(usize::try_from(index).ok()?)?)?;
+    Some((LogStart { term: store.restored_term(&topic)?, ..start }, data))
 }
 
 impl Partition {

@@ -1,7 +1,8 @@
 //! Decides whether an empty data directory may replace a node's registered one. That cannot be undone, and the registered
 //! disk may only be mounted late (core/docs/safety.md, rule 8). Runs on shard 0 of the active controller.
 //!
-//! Invariant: the directory is replaced only if the leader of each of its partitions has a quorum without it.
+//! Invariant: the directory is replaced only if the leaders of the metadata log and of each of its partitions have a quorum
+//! without it.
 
 use chronik_core_health::{Conditions, Kind};
 use chronik_core_metadata::balancer::PartitionKey;
@@ -11,7 +12,7 @@ use chronik_core_metadata::snapshot::PartitionView;
 use chronik_core_metadata::state::Broker;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_wal::planted::InternalBug;
-use chronik_wal::types::NodeId;
+use chronik_wal::types::{NodeId, RaftGroupId};
 use kafka_protocol::ResponseError;
 
 use super::inspections::{InspectedRequest, Purpose};
@@ -81,10 +82,22 @@ impl ControllerHost {
         let dependent: Vec<PartitionKey> = held
             .filter(|key| !snapshot.partition(&key.0, key.1).is_some_and(has_quorum_without_node))
             .collect();
-        if dependent.is_empty() || !self.is_takeover(node, &broker) {
+        // This controller may not have noticed yet that it lacks a quorum. The registered directory would then commit its own
+        // replacement when it returns.
+        let has_metadata_quorum = context.has_quorum_without(RaftGroupId::METADATA, Some(node))
+            && !context.driver.is_changing_members(RaftGroupId::METADATA);
+        if dependent.is_empty() && has_metadata_quorum || !self.is_takeover(node, &broker) {
             self.waiting_directories.remove(&node);
             let request = ControllerRequest::Register(node, broker);
             return self.plan_and_submit(context, requester, id, &request, timeout_ms);
+        }
+        if !has_metadata_quorum {
+            let reason = format!(
+                "its data directory is empty, and the metadata quorum has no majority without the one that node {node} had before. If \
+                 that disk is not mounted, stop this node, mount the disk and start the node again. Otherwise, start the other nodes"
+            );
+            let reply = ControllerReply::Refused(ResponseError::BrokerNotAvailable, reason);
+            return self.reply_without_change(context, requester, reply, timeout_ms);
         }
         let reason = format!(
             "its data directory is empty, and {} partition(s) have no majority or no intact copy without the one that node {node} had \

@@ -114,7 +114,7 @@ impl ShardContext {
     }
 
     /// Returns the footer of the object that contains `offset`.
-    fn footer_at(
+    pub(crate) fn footer_at(
         &mut self,
         group: RaftGroupId,
         mut offset: KafkaOffset,

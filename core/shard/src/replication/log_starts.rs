@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::membership::ReplicaMessage;
 use chronik_core_metadata::snapshot::PartitionView;
@@ -28,7 +29,7 @@ use super::Replication;
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
 use crate::partition::Partition;
-use crate::partition::tiered::restored_state;
+use crate::partition::tiered::first_state;
 
 /// Seconds between two requests to replicas that have responded. A replica forgets the suspects when it restarts.
 const REPEAT_AFTER_S: u8 = 5;
@@ -65,9 +66,8 @@ impl ShardContext {
     fn suspect(&self, group: RaftGroupId) -> Option<&Partition> {
         let partition = self.log_starts.suspects.get(&group).and_then(|_| self.partitions.get(&group))?;
         let start = partition.log_start;
-        let restored = self.snapshot.store.restored.get(&partition.name.topic_id).and_then(|topic| {
-            restored_state(topic.partitions.get(usize::try_from(partition.name.index).ok()?)?)
-        });
+        let restored =
+            first_state(&self.snapshot.store, PartitionKey(partition.name.topic_id, partition.name.index));
         let is_restored = restored.is_some_and(|(restored, _)| start <= restored.offset);
         (!is_restored && !self.is_log_start_explained(partition)).then_some(partition)
     }

@@ -39,7 +39,7 @@ use chronik_core_metadata::store::StoreChange;
 use chronik_raft::driver::Proposal;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::EntryKind;
-use chronik_wal::tiered::{Garbage, Row, StoreError, StoreResponse, TieredChange, TieredEntry};
+use chronik_wal::tiered::{Garbage, ObjectList, Row, StoreError, StoreResponse, TieredChange, TieredEntry};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
 use self::backups::Backups;
@@ -220,8 +220,13 @@ impl Tiering {
             ..LeaderState::default()
         });
         if context.partitions[&group].is_being_restored() {
-            if let Some(id) = replay::skip_missing_backup(context, group, term, leader_state.store_seen_at) {
-                return leader_state.retention.on_object_lost(id);
+            if let Some(newest) = replay::list_with_possible_gaps(context, group, term).map(ObjectList::last)
+            {
+                // An earlier leader may have left a gap, so a backup begins again in any case.
+                leader_state.retention.on_object_lost(newest);
+                if replay::skip_lost_records(context, group, term, leader_state.store_seen_at).is_some() {
+                    return;
+                }
             }
             return replay::append_next_block(context, group, term);
         }

@@ -25,8 +25,7 @@ impl StoredLogStart {
     /// Takes the next step. Returns whether the partition lists no object that an earlier leader may have deleted.
     pub(super) fn catch_up(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) -> bool {
         let Some(partition) = context.partitions.get_mut(&group) else { return false };
-        let restored = context.snapshot.store.restored.get(&partition.name.topic_id);
-        let restored_term = restored.and_then(|topic| topic.origins.last()).map(|origin| origin.below_term);
+        let restored_term = context.snapshot.store.restored_term(&partition.name.topic_id);
         let list = partition.objects().filter(|list| {
             let is_recovered =
                 term.0 >= list.last().term.max(restored_term.unwrap_or_default()).0 + TERM_INCREASE;

@@ -16,6 +16,27 @@ use crate::context::ShardContext;
 use crate::partition::Partition;
 use crate::remote::RemoteReadError;
 
+/// Returns the entry of the newest object, if `change` deletes the segment that has it. The list ignores the repetition, but
+/// `log repair` needs one such entry to find the objects after the loss of the WAL.
+fn object_entry_to_repeat(
+    context: &ShardContext,
+    group: RaftGroupId,
+    change: TieredChange,
+) -> Option<TieredChange> {
+    let partition = &context.partitions[&group];
+    let (TieredChange::LocalStart(start), Some(list)) = (change, partition.objects()) else { return None };
+    let entries = context.applied_entries(partition).filter_map(|entry| match entry.tiered()?.change {
+        TieredChange::Object { log_start, previous, run_length, row } if row.key.id == list.last() => {
+            // The entry explains a log start, so it must not have one that is uncertain.
+            let log_start = if context.may_lack_records(group) { log_start } else { partition.log_start };
+            Some((entry.base_offset, TieredChange::Object { log_start, previous, run_length, row }))
+        }
+        _ => None,
+    });
+    let (offset, repeated) = entries.last()?;
+    (offset <= start && partition.log_start < list.end()).then_some(repeated)
+}
+
 /// The retention state of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Retention {
@@ -96,8 +117,10 @@ impl Retention {
             None
         };
         if let Some(change) = change.filter(|_| has_no_pending_proposal) {
-            self.last_proposed_index =
-                propose(context, group, &entry_for(context, change)).unwrap_or(self.last_proposed_index);
+            for change in [change].into_iter().chain(object_entry_to_repeat(context, group, change)) {
+                self.last_proposed_index =
+                    propose(context, group, &entry_for(context, change)).unwrap_or(self.last_proposed_index);
+            }
         }
         if self.total_check_at_ms <= now_ms && self.expire(context, group) != Err(RemoteReadError::Loading) {
             self.total_check_at_ms = next_check_ms;

@@ -75,9 +75,7 @@ fn warning(summary: &RecoverySummary) -> String {
         ));
     }
     for (partition, reason) in &summary.damaged {
-        text.push_str(&format!(
-            "- {partition} is also corrupt on this node and keeps only its valid data: {reason}\n"
-        ));
+        text.push_str(&format!("- {partition} is also corrupt or incomplete on this node: {reason}\n"));
     }
     text
 }

@@ -39,10 +39,10 @@ use chronik_wal::recovery::{EntryReader, Recovered, recover};
 use chronik_wal::reshard::{RepairedGroup, ReshardError, finish_switch, repair_wals};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::tiered::Checkpoint;
-use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 use chronik_wal::write_cache::{cache_path, recover_with_cache};
 
-use self::prefix::ValidPrefix;
+use self::prefix::{TERM_INCREASE, ValidPrefix, state_of_sole_voter};
 pub use self::report::{CorruptPartition, Report};
 use crate::config::cli::RepairArgs;
 use crate::metadata::balancer::PartitionKey;
@@ -52,6 +52,7 @@ use crate::metadata::snapshot::{Snapshot, SnapshotBuilder, TopicView};
 use crate::metadata::state::MetadataState;
 use crate::node::{completeness, repaired};
 use crate::shard::controller::apply_commands;
+use crate::shard::partition::tiered::first_state;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
 /// Maximum number of open partition files. A repair examines one partition at a time.
@@ -340,7 +341,15 @@ impl<'a> Repair<'a> {
                     partition_identity(topic, index, partition.group),
                     shard_of(partition.group, identity.shards),
                 );
-                if let Some(prefix) = self.partition_prefix(shard, topic, &partition_id, peer)? {
+                if let Some(mut prefix) =
+                    self.partition_prefix(shard, &snapshot, topic, &partition_id, peer)?
+                {
+                    // The term may have been lost with the WAL, and the metadata ignores a leader below the one that it has.
+                    let recorded = partition.leader.map(|leader| Term(leader.epoch.0.unsigned_abs().into()));
+                    let lowest = recorded.max(snapshot.store.restored_term(&topic.id)).unwrap_or_default();
+                    if prefix.state.hard.term <= lowest {
+                        prefix.state.hard.term = Term(lowest.0 + TERM_INCREASE);
+                    }
                     // Nothing has been copied from the replica that a recovery has chosen, and its earlier votes are void. While
                     // another copy survives, a second recovery loses less than a repair.
                     let recovery = snapshot.awaited_recovery(PartitionKey(topic.id, index));
@@ -381,6 +390,7 @@ impl<'a> Repair<'a> {
     fn partition_prefix(
         &self,
         shard: ShardId,
+        snapshot: &Snapshot,
         topic: &TopicView,
         partition_id: &PartitionIdentity,
         peer: PeerId,
@@ -391,9 +401,21 @@ impl<'a> Repair<'a> {
         if recovered_group.is_none() && reason.is_none() {
             return Ok(None);
         }
-        let recovered_group = recovered_group.cloned().unwrap_or_default();
+        let mut recovered_group = recovered_group.cloned().unwrap_or_default();
+        if recovered_group.state.is_none() && reason.is_some() {
+            // The log of a restored partition has no entries for the objects with which it began.
+            let first = first_state(&snapshot.store, PartitionKey(topic.id, partition_id.partition));
+            recovered_group.state = first.map(|(log_start, snapshot_data)| GroupState {
+                log_start,
+                snapshot_data,
+                ..state_of_sole_voter(peer)
+            });
+        }
         let mut prefix =
             self.find_valid_prefix(config, partition_id, &recovered_group, reason.map(str::to_owned), peer)?;
+        if reason.is_some() {
+            self.restore_log_start(partition_id, &mut prefix)?;
+        }
         if prefix.state.log_start.index > recovered_group.state.unwrap_or_default().log_start.index {
             // The producer state is that of the old start. Its open transactions may have ended in the lost segments, and would
             // block `read_committed` consumers. One that is still open is found again by its later batches.

@@ -35,9 +35,10 @@ impl Repair<'_> {
         for location in prefix.entries.iter().filter(|location| location.kind == EntryKind::Tiered) {
             entries.push(reader.read(partition_id.group, location)?);
         }
-        prefix.recorded_log_start = stored_checkpoint
-            .as_ref()
-            .map_or(prefix.recorded_log_start, |stored_checkpoint| stored_checkpoint.log_start);
+        prefix.recorded_log_start =
+            stored_checkpoint.as_ref().map_or(prefix.recorded_log_start, |stored_checkpoint| {
+                stored_checkpoint.log_start.max(prefix.deleted_below)
+            });
         let is_sole_voter =
             chronik_raft::voters(&prefix.state.configuration).is_some_and(|voters| voters.len() == 1);
         let last_index_in_files = files.end.unwrap_or_default().index;

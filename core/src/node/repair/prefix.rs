@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use chronik_raft::sole_voter_configuration;
-use chronik_wal::entry::{FlushPoint, GroupState, HardState, LogStart};
+use chronik_wal::entry::{EntryKind, FlushPoint, GroupState, HardState, LogEntry, LogStart};
 use chronik_wal::partition::{PartitionIdentity, PartitionLog, SalvageTo, Salvaged};
 use chronik_wal::recovery::{EntryLocation, EntryReader, RecoveredGroup};
 use chronik_wal::shard_wal::WalConfig;
+use chronik_wal::tiered::Checkpoint;
 use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::{Repair, RepairError};
@@ -26,6 +27,8 @@ pub(super) struct ValidPrefix {
     pub(super) next_offset: KafkaOffset,
     /// The log start offset recorded in the WAL.
     pub(super) recorded_log_start: KafkaOffset,
+    /// The end of the deleted records according to the files, if the WAL is corrupt.
+    pub(super) deleted_below: KafkaOffset,
     /// The highest offset and term found in the files or the WAL, including beyond the valid prefix.
     pub(super) highest_offset: KafkaOffset,
     pub(super) highest_term: Term,
@@ -37,7 +40,35 @@ pub(super) struct ValidPrefix {
     pub(super) tiered_start: Option<KafkaOffset>,
 }
 
+/// Returns the state of a replica whose WAL has none.
+pub(super) fn state_of_sole_voter(peer: PeerId) -> GroupState {
+    GroupState {
+        peer,
+        configuration: sole_voter_configuration(peer),
+        // It supersedes all membership changes in the log, so this becomes the last index.
+        configuration_index: RaftIndex(u64::MAX),
+        ..GroupState::default()
+    }
+}
+
 impl Repair<'_> {
+    /// Repeats the deletions that the files record, for a WAL that may have lost the log start offset. Deleted records would
+    /// otherwise return, and the aborted ones among them as committed, because the producer state no longer lists them.
+    pub(super) fn restore_log_start(
+        &self,
+        partition_id: &PartitionIdentity,
+        prefix: &mut ValidPrefix,
+    ) -> Result<(), RepairError> {
+        let Some(files) = &prefix.files else { return Ok(()) };
+        let entries = PartitionLog::salvaged_entries(self.disk, &self.store, partition_id, files)?;
+        let deletions = entries.iter().filter(|entry| entry.kind == EntryKind::LogStart);
+        let start =
+            deletions.filter_map(LogEntry::payload_offset).max().unwrap_or_default().min(prefix.next_offset);
+        prefix.state.log_start.offset = prefix.state.log_start.offset.max(start);
+        (prefix.recorded_log_start, prefix.deleted_below) = (prefix.recorded_log_start.max(start), start);
+        Ok(())
+    }
+
     /// Finds the longest valid prefix of a Raft group's log. `peer` is this replica's id, which is needed if
     /// the group's state was lost.
     pub(super) fn find_valid_prefix(
@@ -49,13 +80,7 @@ impl Repair<'_> {
         peer: PeerId,
     ) -> Result<ValidPrefix, RepairError> {
         let is_wal_corrupt = reason.is_some();
-        let state = recovered_group.state.clone().unwrap_or_else(|| GroupState {
-            peer,
-            configuration: sole_voter_configuration(peer),
-            // It supersedes all membership changes in the log, so this becomes the last index.
-            configuration_index: RaftIndex(u64::MAX),
-            ..GroupState::default()
-        });
+        let state = recovered_group.state.clone().unwrap_or_else(|| state_of_sole_voter(peer));
         let mut corruption = reason;
         if recovered_group.state.is_none() {
             corruption.get_or_insert_with(|| "the WAL has no state for this partition".to_owned());
@@ -73,6 +98,7 @@ impl Repair<'_> {
             last_index: state.log_start.index,
             next_offset: state.log_start.base_offset,
             recorded_log_start: state.log_start.offset,
+            deleted_below: KafkaOffset(0),
             highest_offset: state.log_start.base_offset,
             highest_term: state.hard.term,
             state,
@@ -100,7 +126,7 @@ impl Repair<'_> {
         let mut is_valid = true;
         for location in locations.range(prefix.last_index.next()..).map(|(_, location)| location) {
             let entry = reader.read(partition_id.group, location);
-            let end = entry.as_ref().map_or(location.base_offset, chronik_wal::entry::LogEntry::next_offset);
+            let end = entry.as_ref().map_or(location.base_offset, LogEntry::next_offset);
             prefix.highest_offset = prefix.highest_offset.max(end);
             let is_contiguous = location.index == prefix.last_index.next()
                 && location.term >= term
@@ -173,7 +199,11 @@ impl ValidPrefix {
 
     /// Computes the Raft state with which the group continues.
     fn compute_raft_state(&mut self, is_wal_corrupt: bool) {
-        let term_increase = if is_wal_corrupt { TERM_INCREASE } else { 1 };
+        // The leader that copies records from the object store again leaves out the missing ones only in such a term.
+        let copies_objects = Checkpoint::split(&self.state.snapshot_data).is_ok_and(|(stored, _)| {
+            stored.is_some_and(|stored| self.next_offset < stored.list.replay_end())
+        });
+        let term_increase = if is_wal_corrupt || copies_objects { TERM_INCREASE } else { 1 };
         let term = Term(self.highest_term.0 + term_increase);
         self.state.hard = HardState { term, vote: PeerId(0), commit: self.last_index };
         self.state.configuration_index = self.state.configuration_index.min(self.last_index);

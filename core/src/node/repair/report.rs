@@ -95,10 +95,11 @@ impl fmt::Display for Report {
             true => {
                 writeln!(
                     f,
-                    "Repaired partitions: {count}. Start the node; consumers positioned beyond a new end \
-                     offset will detect the truncation. A transaction whose marker is lost blocks read_committed consumers: \
-                     find it with `kafka-transactions find-hanging`. If it was in the object store and cannot be read there, \
-                     the transaction is aborted, even if it was committed and its records survive."
+                    "Repaired partitions: {count}. Start the node. New records get the offsets of the lost \
+                     ones, so use `group reset` on each consumer group or share group that had read beyond a new end \
+                     offset. A transaction whose marker is lost blocks read_committed consumers: \
+                     find it with `kafka-transactions find-hanging`. One that began in an object that the store has \
+                     lost is aborted, even if it was committed and its records survive."
                 )
             }
             false => writeln!(

@@ -87,6 +87,22 @@ fn a_node_that_has_left_the_metadata_quorum_gets_no_new_partitions() {
 }
 
 #[test]
+fn no_running_node_is_removed_while_the_metadata_quorum_needs_it() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("last-majority");
+    cluster.allow_in_log("was removed from the cluster");
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("every node knows that they are down", FORMATION_TIMEOUT, |cluster| {
+        (1..=3).all(|node| cluster.view(node).is_some_and(|view| view.brokers.len() == 3))
+    });
+    let (code, output) = cluster.try_command("cluster remove 3");
+    assert!(code == Some(1) && output.contains("first start or remove node(s) 4, 5"), "{output}");
+    [4, 5, 3].into_iter().for_each(|node| _ = cluster.run_command(&format!("cluster remove {node}")));
+    eventually("it has stopped", FORMATION_TIMEOUT, || cluster.has_exited(3));
+    cluster.run_command("topic create t --replicas 2");
+}
+
+#[test]
 fn a_node_that_is_recovered_as_a_cluster_of_its_own_stops_no_other_node() {
     let _machine = lock::machine_shared();
     let mut cluster = start("recovered-alone");

@@ -111,6 +111,33 @@ fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
 }
 
 #[test]
+fn an_empty_directory_takes_no_vote_that_the_metadata_quorum_needs() {
+    let _machine = lock::machine_shared();
+    // The controller must still believe that it has a quorum when the empty directory registers.
+    let mut options = Options::five_nodes();
+    options.settings.push("election_timeout_ms = 3000".to_owned());
+    let mut cluster = Cluster::start_with("late-voter", options);
+    cluster.allow_in_log("its data directory is empty");
+    let status = cluster.run_command("cluster status");
+    let controller = (1..=5).find(|node| status.contains(&format!("active controller {node}"))).unwrap();
+    let others = Vec::from_iter((1..=5).filter(|node| *node != controller));
+    let (late, disk) = (others[0], cluster.directory().join("unmounted"));
+    others[2..].iter().for_each(|node| cluster.kill(*node));
+    cluster.kill(late);
+    fs::rename(cluster.data_dir(late), &disk).unwrap();
+    cluster.spawn(late);
+    cluster.wait("the controller has stepped down", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster health").1.contains("no reachable leader")
+    });
+    cluster.kill(late);
+    fs::remove_dir_all(cluster.data_dir(late)).unwrap();
+    fs::rename(&disk, cluster.data_dir(late)).unwrap();
+    cluster.restart(late);
+    cluster.run_command("topic create t --replicas 3");
+    cluster.fill("t", 0, 1, 10);
+}
+
+#[test]
 fn the_first_nodes_of_a_grown_cluster_form_no_second_one_without_their_disks() {
     let _machine = lock::machine_shared();
     for first_count in [1, 2] {

@@ -1,6 +1,7 @@
 //! Transactions meet recovered or repaired coordinators, and partitions that have lost their markers.
 
 use chronik_net::codec::ApiKey;
+use chronik_tests::process::eventually;
 use chronik_tests::topics::str_bytes;
 use chronik_tests::transactions::end_offset;
 use kafka_protocol::messages::describe_producers_request::TopicRequest;
@@ -67,6 +68,82 @@ fn a_repaired_transaction_coordinator_gives_out_no_epoch_again() {
     cluster.stop(1);
     cluster.restart(1);
     assert_eq!(start_producer(&mut cluster), (next.0, next.1 + 1), "the loss is announced once");
+}
+
+/// Starts a single node with the topic `t` and a transactional producer.
+pub(super) fn start_alone(
+    name: &str,
+    options: Options,
+    configs: &[(&str, &str)],
+) -> (Cluster, TransactionalProducer) {
+    let options = Options { shards: vec![4], ..options }.kafka("transaction.state.log.num.partitions", "1");
+    let mut cluster = Cluster::start_with(name, options);
+    cluster.create_on_nodes("t", &[&[1]], configs);
+    find_coordinator(&mut cluster.connect(1), 1, "mover");
+    let ((producer_id, epoch), connection) = (start_producer(&mut cluster), cluster.connect(1));
+    let (transactional_id, sequences) = ("mover".to_owned(), HashMap::new());
+    let transaction_version = 2;
+    (
+        cluster,
+        TransactionalProducer {
+            connection,
+            transactional_id,
+            producer_id,
+            epoch,
+            transaction_version,
+            sequences,
+        },
+    )
+}
+
+/// Removes the WALs of the shards that do not have the metadata log, and repairs the single node.
+pub(super) fn lose_wals(cluster: &mut Cluster) {
+    cluster.stop(1);
+    (1..4).for_each(|shard| fs::remove_dir_all(cluster.data_dir(1).join(format!("wal/{shard}"))).unwrap());
+    repair_log(cluster, 1);
+    cluster.restart(1);
+}
+
+#[test]
+fn deleted_and_aborted_records_do_not_return_when_the_wal_is_lost() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, mut producer) = start_alone("deleted-without-wal", Options::default(), &SMALL_SEGMENTS);
+    assert_eq!((producer.produce("t", "aborted"), producer.end_transaction(false)), (0, 0));
+    eventually("the marker is written", FORMATION_TIMEOUT, || {
+        end_offset(&mut producer.connection, "t", 1) == 2
+    });
+    cluster.fill("t", 0, 1, 600_000);
+    delete_records(&mut cluster.connect(1), "t", 2);
+    (0..2).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
+        cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 4)).exists()
+    });
+    lose_wals(&mut cluster);
+    let offsets = cluster.run_command("consume t --from beginning --until-end --format %o");
+    assert_eq!(offsets.lines().next(), Some("2"));
+}
+
+#[test]
+fn a_partition_that_was_restarted_empty_keeps_its_leader_epoch_when_the_wal_is_lost() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("epoch-without-wal");
+    cluster.create_on_nodes("t", &[&[5]], &[]);
+    cluster.stop(1);
+    [2, 3, 4, 5].into_iter().for_each(|node| cluster.kill(node));
+    let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
+    program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(1)));
+    cluster.restart(1);
+    cluster.wait("the partition is recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster
+            .try_command("cluster recover-partitions --dead-nodes 5 --accept-loss")
+            .1
+            .contains("recovered 1")
+    });
+    assert_eq!(cluster.readable("t"), 0);
+    lose_wals(&mut cluster);
+    let (_, offset) = cluster.produce("t", 0, &["new"]);
+    let fetched = cluster.connect(1).fetch("t", 0, offset, 0).unwrap();
+    assert!(chronik_wal::batch::peek(&fetched.records[0]).unwrap().leader_epoch.0 > 100_000);
 }
 
 #[test]

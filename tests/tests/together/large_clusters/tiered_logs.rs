@@ -6,6 +6,7 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use tempfile::TempDir;
 
+use super::recovered_transactions::{lose_wals, start_alone};
 use super::*;
 
 /// Creates `t` on node 4 with eight uploaded records, each in a segment of its own. The first two are only in the store.
@@ -115,6 +116,66 @@ fn a_log_that_waits_for_the_store_is_reported_and_skips_nothing() {
     move_all(&elsewhere, &bucket);
     cluster.wait_healthy(FORMATION_TIMEOUT);
     check_new_records(&mut cluster, 4);
+}
+
+#[test]
+fn a_transaction_keeps_its_outcome_if_the_object_with_its_marker_is_lost() {
+    let _machine = lock::machine_shared();
+    for (commits, is_missing) in [(true, true), (true, false), (false, true), (false, false)] {
+        let bucket = paths::scratch("tiered-marker-bucket");
+        let mut options = Options::default().kafka("log.retention.check.interval.ms", "200");
+        options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+        let configs = [SMALL_SEGMENTS[0], ("remote.storage.enable", "true"), ("file.delete.delay.ms", "0")];
+        let (mut cluster, mut producer) = start_alone("tiered-marker", options, &configs);
+        cluster.allow_in_log("object");
+        (0..4).for_each(|_| assert_eq!(producer.produce("t", &"x".repeat(600_000)), 0));
+        // While a second transaction is open, the first one's records are uploaded without their marker.
+        let ((producer_id, epoch), connection) =
+            (cluster.start_transactional_producer("second"), cluster.connect(1));
+        let (transactional_id, sequences) = ("second".to_owned(), HashMap::new());
+        let mut second =
+            TransactionalProducer { connection, transactional_id, producer_id, epoch, sequences, ..producer };
+        assert_eq!(second.produce("t", "second"), 0);
+        for (producer, commits, last_uploaded) in [(&mut producer, commits, 3), (&mut second, true, 6)] {
+            assert_eq!(producer.end_transaction(commits), 0);
+            cluster.wait("the ended transaction is uploaded", FORMATION_TIMEOUT, |cluster| {
+                list_offset(&mut cluster.connect(1), "t", 0, -5) == (0, last_uploaded)
+            });
+        }
+        // This stores the object list, which the repair then keeps.
+        cluster.run_command("topic alter t --config local.retention.bytes=1500000");
+        cluster.wait("the oldest segment is deleted", FORMATION_TIMEOUT, |cluster| {
+            !segment(cluster, 1, 0).exists()
+        });
+        cluster.stop(1);
+        fs::remove_file(segment(&cluster, 1, 2)).unwrap();
+        repair_log(&cluster, 1);
+        let objects = objects_below(bucket.path());
+        let (path, _) = objects.iter().find(|(_, key)| key.next.0 == 7).unwrap();
+        match is_missing {
+            true => fs::remove_file(path).unwrap(),
+            false => fs::File::options().write(true).open(path).unwrap().write_all_at(b"y", 30).unwrap(),
+        }
+        cluster.restart(1);
+        cluster.fill("t", 0, 1, 10);
+        let (stable, _, aborted) = fetch(&mut cluster.connect(1), "t", 1, 0);
+        assert_eq!((stable, aborted.is_empty()), (8, commits), "missing: {is_missing}");
+    }
+}
+
+#[test]
+fn an_idle_partition_whose_records_are_only_in_the_store_keeps_them_when_its_wal_is_lost() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("idle-without-wal-bucket");
+    let mut options = Options::default().kafka("log.retention.check.interval.ms", "200");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let (mut cluster, _) = start_alone("idle-without-wal", options, &TIERED_TOPIC_CONFIGS);
+    for _ in 0..2 {
+        cluster.fill("t", 0, 5, 10);
+        wait_until_remote(&mut cluster.connect(1), "t", 0);
+    }
+    lose_wals(&mut cluster);
+    assert_eq!((cluster.produce("t", 0, &["new"]).1, cluster.readable("t")), (10, 11));
 }
 
 #[test]

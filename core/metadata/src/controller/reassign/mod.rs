@@ -208,7 +208,27 @@ impl Controller {
         }
         // A node that is down is no exception. If it returned, it could neither register nor hand over a partition of which
         // it has the only copy.
-        self.check_drained(node).map(|()| remaining_voters)
+        self.check_drained(node)?;
+        self.check_majority_without(node, context).map(|()| remaining_voters)
+    }
+
+    /// Rejects the removal of a node that is up, if the others that are up would be no majority of the metadata quorum.
+    fn check_majority_without(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), EntryError> {
+        let (fenced, mut others) = (&context.snapshot.fenced, self.speculative.metadata_replicas().target());
+        others.retain(|member| member.node != node);
+        let down = others
+            .iter()
+            .filter(|member| fenced.contains(&member.node))
+            .map(|member| member.node.to_string());
+        let down = Vec::from_iter(down);
+        if fenced.contains(&node) || down.len() * 2 < others.len() {
+            return Ok(());
+        }
+        let message = format!(
+            "Without node {node}, the metadata quorum would have no majority that is up: first start or remove node(s) {}.",
+            down.join(", ")
+        );
+        Err(EntryError::new(ResponseError::InvalidRequest, message))
     }
 
     fn check_drained(&self, node: NodeId) -> Result<(), EntryError> {
@@ -264,7 +284,7 @@ impl Controller {
         }
         match context.snapshot.fenced.contains(&node) {
             true => Ok(()),
-            false => self.check_drained(node),
+            false => self.check_drained(node).and_then(|()| self.check_majority_without(node, context)),
         }
     }
 }
@@ -334,8 +354,9 @@ fn plan_partition(
 ) -> Result<Option<Command>, EntryError> {
     let unknown = |message: String| EntryError::new(ResponseError::UnknownTopicOrPartition, message);
     let name: &str = &topic.name;
+    // Every partition repeats the name, so it is cut to the longest valid length.
     let existing_topic =
-        state.topic(name).ok_or_else(|| unknown(format!("Unable to find a topic named {name}.")))?;
+        state.topic(name).ok_or_else(|| unknown(format!("Unable to find a topic named {name:.249}.")))?;
     let index = request.partition_index;
     let at = usize::try_from(index).ok();
     let partition = at

@@ -145,20 +145,25 @@ impl Recovery<'_> {
                 let survivor = snapshot.surviving_peer(key).map(|peer| Replica { node, peer });
                 let local = assigned.or(survivor);
                 let shard = shard_of(group, self.identity.shards);
-                let prefix =
-                    local.map(|one| self.repair.partition_prefix(shard, topic, &partition_id, one.peer));
+                let prefix = local.map(|one| {
+                    self.repair.partition_prefix(shard, &snapshot, topic, &partition_id, one.peer)
+                });
                 let prefix = prefix.transpose()?.flatten();
                 let last = prefix.as_ref().map_or(RaftIndex(0), |prefix| prefix.last_index);
                 // The metadata ignores a leader whose term is not above this one.
                 let recorded_term =
                     partition.leader.map_or(0, |leader| u64::from(leader.epoch.0.unsigned_abs()));
+                let restored_term = snapshot.store.restored_term(&topic.id).unwrap_or_default();
+                let restart_empty = |state: &mut MetadataState| {
+                    let term = Term(recorded_term.max(restored_term.0) + BLIND_TERM_INCREASE);
+                    let commands =
+                        state.begin_recovery(key, (node, None), term, vec![node], Default::default());
+                    commands.iter().for_each(|command| apply(state, command));
+                };
                 if local.is_none() {
                     self.summary.elsewhere.push(partition_id.directory_name());
                     if topic.is_internal() {
-                        let term = Term(recorded_term + BLIND_TERM_INCREASE);
-                        let commands =
-                            state.begin_recovery(key, (node, None), term, vec![node], Default::default());
-                        commands.iter().for_each(|command| apply(&mut state, command));
+                        restart_empty(&mut state);
                     }
                     continue;
                 }
@@ -178,13 +183,10 @@ impl Recovery<'_> {
                     self.summary.damaged.push((partition_id.directory_name(), reason.to_owned()));
                 }
                 if prefix.is_none() && recorded_term > 0 {
-                    let term = Term(recorded_term + BLIND_TERM_INCREASE);
-                    let commands =
-                        state.begin_recovery(key, (node, None), term, vec![node], Default::default());
-                    commands.iter().for_each(|command| apply(&mut state, command));
+                    restart_empty(&mut state);
                 }
                 if let Some(mut prefix) = prefix {
-                    prefix.highest_term = prefix.highest_term.max(Term(recorded_term));
+                    prefix.highest_term = prefix.highest_term.max(Term(recorded_term)).max(restored_term);
                     self.continue_as_sole_voter(partition_id, prefix, new_replica.peer);
                 }
             }
@@ -199,7 +201,16 @@ impl Recovery<'_> {
         peer: PeerId,
     ) {
         if let Some(reason) = &prefix.corruption {
-            self.summary.damaged.push((partition_id.directory_name(), reason.clone()));
+            let (start, end) =
+                (prefix.tiered_start.unwrap_or(prefix.state.log_start.offset), prefix.next_offset);
+            let mut reason = format!("{reason}. It keeps offsets {start}..{}", end.max(start));
+            if end < prefix.highest_offset {
+                reason += &format!(
+                    "; offsets {end}..{} are DELETED even where they are intact, so copy the data directory first",
+                    prefix.highest_offset
+                );
+            }
+            self.summary.damaged.push((partition_id.directory_name(), reason));
         }
         prefix.become_sole_voter(peer);
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
