@@ -7,6 +7,7 @@
 //! a whole row of the object list needs no request to the store, so retention continues while the store is
 //! down.
 
+use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{ObjectId, ObjectList, Row, TieredChange};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
@@ -35,6 +36,15 @@ fn object_entry_to_repeat(
     });
     let (offset, repeated) = entries.last()?;
     (offset <= start && partition.log_start < list.end()).then_some(repeated)
+}
+
+fn has_unapplied_list_change(context: &ShardContext, group: RaftGroupId) -> bool {
+    context.driver.tail(group).is_some_and(|tail| {
+        let end = tail.last_index().next();
+        let first = context.partitions[&group].applied.next().clamp(tail.first_index(), end);
+        tail.entries(first, end, u64::MAX)
+            .any(|entry| matches!(entry.kind, EntryKind::Tiered | EntryKind::LogStart))
+    })
 }
 
 /// The retention state of one partition.
@@ -117,9 +127,15 @@ impl Retention {
             None
         };
         if let Some(change) = change.filter(|_| has_no_pending_proposal) {
-            for change in [change].into_iter().chain(object_entry_to_repeat(context, group, change)) {
-                self.last_proposed_index =
-                    propose(context, group, &entry_for(context, change)).unwrap_or(self.last_proposed_index);
+            let repeated = object_entry_to_repeat(context, group, change);
+            if repeated.is_some() && has_unapplied_list_change(context, group) {
+                // The repeated entry would be outdated. The commit of that change causes the next call.
+                self.local_check_at_ms = now_ms;
+            } else {
+                for change in [change].into_iter().chain(repeated) {
+                    self.last_proposed_index = propose(context, group, &entry_for(context, change))
+                        .unwrap_or(self.last_proposed_index);
+                }
             }
         }
         if self.total_check_at_ms <= now_ms && self.expire(context, group) != Err(RemoteReadError::Loading) {

@@ -151,7 +151,8 @@ fn a_transaction_keeps_its_outcome_if_the_object_with_its_marker_is_lost() {
         fs::remove_file(segment(&cluster, 1, 2)).unwrap();
         repair_log(&cluster, 1);
         let objects = objects_below(bucket.path());
-        let (path, _) = objects.iter().find(|(_, key)| key.next.0 == 7).unwrap();
+        let (path, _) =
+            objects.iter().filter(|(_, key)| key.next.0 > 5).min_by_key(|(_, key)| key.next).unwrap();
         match is_missing {
             true => fs::remove_file(path).unwrap(),
             false => fs::File::options().write(true).open(path).unwrap().write_all_at(b"y", 30).unwrap(),
@@ -160,6 +161,7 @@ fn a_transaction_keeps_its_outcome_if_the_object_with_its_marker_is_lost() {
         cluster.fill("t", 0, 1, 10);
         let (stable, _, aborted) = fetch(&mut cluster.connect(1), "t", 1, 0);
         assert_eq!((stable, aborted.is_empty()), (8, commits), "missing: {is_missing}");
+        assert!(cluster.log(1).contains("continues without the records"));
     }
 }
 
