@@ -83,6 +83,8 @@ pub(crate) struct ModernGroups {
     expiry_cursor: Option<Name>,
     /// The group and the text of each subscription pattern that has topic names left to check.
     unfinished_patterns: VecDeque<(Name, Name)>,
+    /// The start of the last step in matching them, until the pause after it is scheduled.
+    pattern_step_started_ms: Option<u64>,
 }
 
 /// The client that sent a request.

@@ -28,6 +28,8 @@ const REEVALUATION_DELAY_MS_MAX: u64 = 10_000;
 /// Cost after which a step ends. A name costs its length times the bytes of the compiled expression, because each of its
 /// bytes may visit every state. This much takes at most about a millisecond.
 const STEP_COST: usize = 16 << 20;
+/// Maximum pause between two steps.
+const PAUSE_MS_MAX: u64 = 200;
 
 /// A regular expression that members subscribe with.
 #[derive(Default)]
@@ -58,11 +60,9 @@ impl Pattern {
         self.evaluation.as_ref().is_some_and(|evaluation| !evaluation.unchecked.is_empty())
     }
 
-    /// Checks the next names, and returns their cost.
-    fn step(&mut self) -> usize {
-        let Some((evaluation, regex)) = self.evaluation.as_mut().zip(self.compiled.as_ref()) else {
-            return 0;
-        };
+    /// Checks the next names.
+    fn step(&mut self) {
+        let Some((evaluation, regex)) = self.evaluation.as_mut().zip(self.compiled.as_ref()) else { return };
         let (mut cost, byte_cost) = (0, regex.memory_usage());
         while cost < STEP_COST
             && let Some(name) = evaluation.unchecked.pop()
@@ -70,7 +70,6 @@ impl Pattern {
             cost += byte_cost * name.len();
             evaluation.matched.extend(regex.is_match(name.as_bytes()).then_some(name));
         }
-        cost
     }
 }
 
@@ -154,12 +153,12 @@ impl GroupCoordinator {
                 self.deadline_in((names.len() as u64).min(REEVALUATION_DELAY_MS_MAX));
             let unchecked = names.into_iter().filter(|_| pattern.compiled.is_some()).cloned().collect();
             pattern.evaluation = Some(Evaluation { unchecked, matched: BTreeSet::new() });
-            let cost = pattern.step();
+            pattern.step();
             let key = (group.clone(), text.clone());
             if pattern.has_unchecked_names() && !self.modern.unfinished_patterns.contains(&key) {
                 self.modern.unfinished_patterns.push_back(key);
                 if self.modern.unfinished_patterns.len() == 1 {
-                    self.schedule_pattern_step(cost);
+                    self.on_pattern_step_taken();
                 }
             }
         }
@@ -174,19 +173,26 @@ impl GroupCoordinator {
         has_changed
     }
 
-    /// Takes one step of the unfinished evaluation that has waited longest.
+    /// Takes one step of the unfinished evaluation that has waited longest, after a pause as long as the last step.
     pub(crate) fn on_pattern_timer(&mut self) {
+        if let Some(started_ms) = self.modern.pattern_step_started_ms.take() {
+            let pause_ms = self.clock.now_ms.saturating_sub(started_ms).min(PAUSE_MS_MAX);
+            return self.timers.schedule(TimerKey::Pattern, self.deadline_in(pause_ms));
+        }
         let Some(key) = self.modern.unfinished_patterns.pop_front() else { return };
         let pattern = self.modern.groups.get_mut(&key.0).and_then(|group| group.patterns.get_mut(&key.1));
-        let (cost, is_unfinished) = pattern.map_or((0, false), |one| (one.step(), one.has_unchecked_names()));
-        self.modern.unfinished_patterns.extend(is_unfinished.then_some(key));
+        if let Some(pattern) = pattern {
+            pattern.step();
+            self.modern.unfinished_patterns.extend(pattern.has_unchecked_names().then_some(key));
+        }
         if !self.modern.unfinished_patterns.is_empty() {
-            self.schedule_pattern_step(cost);
+            self.on_pattern_step_taken();
         }
     }
 
-    /// Leaves the shard about as much time for other work as the last step may have taken.
-    fn schedule_pattern_step(&mut self, last_cost: usize) {
-        self.timers.schedule(TimerKey::Pattern, self.deadline_in(1 + (last_cost / STEP_COST) as u64));
+    /// The clock stands still during a step, so only the next timer shows how long that took.
+    fn on_pattern_step_taken(&mut self) {
+        self.modern.pattern_step_started_ms = Some(self.clock.now_ms);
+        self.timers.schedule(TimerKey::Pattern, self.deadline_in(1));
     }
 }
