@@ -19,6 +19,7 @@ use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 use kafka_protocol::ResponseError;
 
 use super::requests::tagged_reply;
+use super::takeover::Probe;
 use super::{ControllerHost, ControllerReply, PlanRequester};
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
@@ -31,6 +32,9 @@ const IN_FLIGHT_MAX: usize = 128;
 
 /// Time without a response after which an inspection ends with what it has.
 const SILENCE_MS: u64 = 1_500;
+
+/// Interval at which a takeover checks which nodes have its probe.
+const PROBE_CHECK_MS: u64 = 20;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Purpose {
@@ -56,9 +60,16 @@ pub(super) struct Inspection {
     progress_at_ms: u64,
     /// The first peer id that was free when it began.
     next_peer: PeerId,
+    /// Only a takeover has one.
+    probe: Option<Probe>,
 }
 
 impl Inspection {
+    fn is_complete(&self, context: &ShardContext) -> bool {
+        self.awaited.is_empty()
+            && self.probe.as_ref().is_none_or(|probe| probe.silent_node(context).is_none())
+    }
+
     fn send(&mut self, context: &mut ShardContext, inspection: u64, node: NodeId, count: usize) {
         let Some(unsent) = self.unsent.get_mut(&node) else { return };
         let without = match self.request.purpose {
@@ -157,13 +168,19 @@ impl ControllerHost {
         let (id, nodes) = (self.forwards.new_query_id(), Vec::from_iter(unsent.keys().copied()));
         let (awaited, reports) = Default::default();
         let (progress_at_ms, (_, next_peer)) = (context.now.mono_ms, self.state.next_ids());
-        let mut inspection = Inspection { request, unsent, awaited, reports, progress_at_ms, next_peer };
+        let probe = match request.purpose {
+            Purpose::Takeover(node, _) => Some(self.propose_probe(context, node)),
+            Purpose::Recovery(_) => None,
+        };
+        let mut inspection =
+            Inspection { request, unsent, awaited, reports, progress_at_ms, next_peer, probe };
         nodes.into_iter().for_each(|node| inspection.send(context, id, node, IN_FLIGHT_MAX));
-        if inspection.awaited.is_empty() {
+        if inspection.is_complete(context) {
             return self.end_inspection(context, inspection);
         }
+        let check_ms = if inspection.probe.is_some() { PROBE_CHECK_MS } else { SILENCE_MS };
         self.inspections.insert(id, inspection);
-        self.schedule_periodic_tasks(context, SILENCE_MS);
+        self.schedule_periodic_tasks(context, check_ms);
     }
 
     /// Handles the response of one replica.
@@ -183,20 +200,25 @@ impl ControllerHost {
         inspection.reports.insert(replica, status);
         inspection.progress_at_ms = context.now.mono_ms;
         inspection.send(context, id, replica.1, 1);
-        if inspection.awaited.is_empty()
+        if inspection.is_complete(context)
             && let Some(inspection) = self.inspections.remove(&id)
         {
             self.end_inspection(context, inspection);
         }
     }
 
-    /// Ends the inspections that make no progress, and all of them once this node is no longer the active controller.
+    /// Ends the inspections that are complete or make no progress, and all of them once this node is no longer the active controller.
     pub(super) fn expire_inspections(&mut self, context: &mut ShardContext) {
         let silence_ms = context.limits.timing.scaled(SILENCE_MS);
         for (id, inspection) in std::mem::take(&mut self.inspections) {
-            if !self.is_active_controller() || inspection.progress_at_ms + silence_ms <= context.now.mono_ms {
+            let is_over = inspection.is_complete(context)
+                || inspection.progress_at_ms + silence_ms <= context.now.mono_ms;
+            if is_over || !self.is_active_controller() {
                 self.end_inspection(context, inspection);
             } else {
+                if inspection.awaited.is_empty() {
+                    self.schedule_periodic_tasks(context, PROBE_CHECK_MS);
+                }
                 self.inspections.insert(id, inspection);
             }
         }
@@ -205,7 +227,7 @@ impl ControllerHost {
     fn end_inspection(
         &mut self,
         context: &mut ShardContext,
-        Inspection { request, mut reports, next_peer, .. }: Inspection,
+        Inspection { request, mut reports, next_peer, probe, .. }: Inspection,
     ) {
         let InspectedRequest { requester, id, deadline_ms, purpose } = request;
         let (live_nodes, silent_node) = (self.live_nodes(context), self.recently_silent_node(context));
@@ -215,7 +237,8 @@ impl ControllerHost {
         let timeout_ms = u32::try_from(deadline_ms.saturating_sub(context.now.mono_ms)).unwrap_or(u32::MAX);
         match purpose {
             Purpose::Takeover(node, broker) => {
-                self.decide_takeover(context, (requester, id), (node, broker), &reports, timeout_ms)
+                let evidence = (&reports, probe.and_then(|probe| probe.silent_node(context)));
+                self.decide_takeover(context, (requester, id), (node, broker), evidence, timeout_ms)
             }
             // No records are given up for a client that has been told of a timeout.
             Purpose::Recovery(_) if timeout_ms == 0 || silent_node.is_some() => {

@@ -4,6 +4,7 @@
 //! Invariant: the directory is replaced only if the leaders of the metadata log and of each of its partitions have a quorum
 //! without it.
 
+use bytes::Bytes;
 use chronik_core_health::{Conditions, Kind};
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::RequestId;
@@ -11,15 +12,47 @@ use chronik_core_metadata::membership::{ReplicaReports, ReplicaStatus};
 use chronik_core_metadata::snapshot::PartitionView;
 use chronik_core_metadata::state::Broker;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
+use chronik_raft::driver::Proposal;
+use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::InternalBug;
-use chronik_wal::types::{NodeId, RaftGroupId};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 use kafka_protocol::ResponseError;
 
 use super::inspections::{InspectedRequest, Purpose};
 use super::{ControllerHost, ControllerReply, ControllerRequest, PlanRequester};
 use crate::context::ShardContext;
 
+/// An empty entry of the metadata log, which shows that nodes are up. A node that has lost power seems to be up for some
+/// seconds, and the leaders count on it.
+#[derive(Debug)]
+pub(super) struct Probe {
+    index: RaftIndex,
+    /// The voters that seemed to be up when it was proposed.
+    voters: Vec<(PeerId, NodeId)>,
+}
+
+impl Probe {
+    /// Returns one of those nodes that lacks the entry.
+    pub(super) fn silent_node(&self, context: &ShardContext) -> Option<NodeId> {
+        let members = context.driver.progress(RaftGroupId::METADATA);
+        let has_entry =
+            |peer| members.iter().any(|member| member.peer == peer && member.matched >= self.index);
+        self.voters.iter().find(|(peer, _)| !has_entry(*peer)).map(|(_, node)| *node)
+    }
+}
+
 impl ControllerHost {
+    /// Proposes a probe for all nodes but the one that waits. If that fails, every node seems silent.
+    pub(super) fn propose_probe(&self, context: &mut ShardContext, empty_node: NodeId) -> Probe {
+        let (group, live_nodes) = (RaftGroupId::METADATA, self.live_nodes(context));
+        let members = context.driver.progress(group).into_iter().filter(|member| member.is_voter);
+        let voters =
+            members.filter_map(|member| Some((member.peer, context.reachable_node(group, member.peer)?)));
+        let voters = voters.filter(|(_, node)| *node != empty_node && live_nodes.contains(node)).collect();
+        let proposed = context.driver.propose(group, Proposal { kind: EntryKind::Empty, data: Bytes::new() });
+        Probe { index: proposed.map_or(RaftIndex(u64::MAX), |(index, _)| index), voters }
+    }
+
     /// Returns whether a registration would replace a data directory.
     pub(super) fn is_takeover(&self, node: NodeId, broker: &Broker) -> bool {
         let known = self
@@ -62,7 +95,7 @@ impl ControllerHost {
         context: &mut ShardContext,
         (requester, id): (PlanRequester, RequestId),
         (node, broker): (NodeId, Box<Broker>),
-        reports: &ReplicaReports,
+        (reports, silent_node): (&ReplicaReports, Option<NodeId>),
         timeout_ms: u32,
     ) {
         let Some(controller) = self.controller.as_ref() else { return };
@@ -86,6 +119,12 @@ impl ControllerHost {
         // replacement when it returns.
         let has_metadata_quorum = context.has_quorum_without(RaftGroupId::METADATA, Some(node))
             && !context.driver.is_changing_members(RaftGroupId::METADATA);
+        if let Some(silent_node) = silent_node.filter(|_| dependent.is_empty() && has_metadata_quorum) {
+            let reason =
+                format!("its data directory is empty, and node {silent_node} has not responded in time");
+            let reply = ControllerReply::Refused(ResponseError::RequestTimedOut, reason);
+            return self.reply_without_change(context, requester, reply, timeout_ms);
+        }
         if dependent.is_empty() && has_metadata_quorum || !self.is_takeover(node, &broker) {
             self.waiting_directories.remove(&node);
             let request = ControllerRequest::Register(node, broker);

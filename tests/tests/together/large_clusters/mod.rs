@@ -23,7 +23,7 @@ use chronik_tests::records::batch;
 use chronik_tests::store::{TIERED_TOPIC_CONFIGS, list_offset, objects_below, wait_until_remote};
 use chronik_tests::topics::{alter_group, delete_records};
 use chronik_tests::transactions::{TransactionalProducer, fetch, find_coordinator};
-use chronik_tests::{lock, paths, program};
+use chronik_tests::{http, lock, paths, program};
 
 const SMALL_SEGMENTS: [(&str, &str); 1] = [("segment.bytes", "1048576")];
 
@@ -112,6 +112,11 @@ fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
 
 #[test]
 fn an_empty_directory_takes_no_vote_that_the_metadata_quorum_needs() {
+    [false, true].into_iter().for_each(start_late_beside_two_dead_nodes);
+}
+
+/// The connections of a silent node stay open, as after a power loss.
+fn start_late_beside_two_dead_nodes(are_silent: bool) {
     let _machine = lock::machine_shared();
     // The controller must still believe that it has a quorum when the empty directory registers.
     let mut options = Options::five_nodes();
@@ -122,13 +127,15 @@ fn an_empty_directory_takes_no_vote_that_the_metadata_quorum_needs() {
     let controller = (1..=5).find(|node| status.contains(&format!("active controller {node}"))).unwrap();
     let others = Vec::from_iter((1..=5).filter(|node| *node != controller));
     let (late, disk) = (others[0], cluster.directory().join("unmounted"));
-    others[2..].iter().for_each(|node| cluster.kill(*node));
     cluster.kill(late);
     fs::rename(cluster.data_dir(late), &disk).unwrap();
+    others[2..].iter().for_each(|node| if are_silent { cluster.pause(*node) } else { cluster.kill(*node) });
     cluster.spawn(late);
     cluster.wait("the controller has stepped down", FORMATION_TIMEOUT, |cluster| {
-        cluster.try_command("cluster health").1.contains("no reachable leader")
+        http::get(&cluster.admin_address(controller), "/health")
+            .is_ok_and(|(_, body)| body.contains("no_controller"))
     });
+    others[2..].iter().filter(|_| are_silent).for_each(|node| cluster.kill(*node));
     cluster.kill(late);
     fs::remove_dir_all(cluster.data_dir(late)).unwrap();
     fs::rename(&disk, cluster.data_dir(late)).unwrap();
