@@ -428,11 +428,11 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 196),
+        (InternalBug::PeerIdInherited, 287),
         (InternalBug::CancelledCopyCounts, 164),
         (InternalBug::EarlyTakeover, 3),
         (InternalBug::LogStartsNotCompared, 8),
-        (InternalBug::PauseIgnored, 189),
+        (InternalBug::PauseIgnored, 3_019),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
@@ -440,9 +440,15 @@ fn planted_bugs_of_large_clusters_are_found() {
     assert_planted_bug_is_detected(bug, 2, RunPlan::late_cancels);
 }
 
-/// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
+/// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does. To look for a new first
+/// seed, set `CHRONIK_BUG` to a part of the bug's name, and `CHRONIK_FIRST`.
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
 fn assert_planted_bug_is_detected(planted_bug: PlantedBug, first: u64, plan: impl Fn(u64) -> RunPlan) {
+    let first = match std::env::var("CHRONIK_BUG") {
+        Ok(name) if !format!("{planted_bug:?}").contains(&name) => return,
+        Ok(_) => env_number("CHRONIK_FIRST").unwrap_or(first),
+        Err(_) => first,
+    };
     let seeds = env_number("CHRONIK_SEEDS").unwrap_or(SEEDS_PER_BUG);
     let found = (first..first + seeds).find_map(|seed| {
         let plan_without_bug = plan(seed);

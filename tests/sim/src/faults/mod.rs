@@ -549,6 +549,8 @@ impl World {
             }
             Ok(()) => {
                 self.count("started");
+                // A node can crash and start between two inspections.
+                self.large.healthy_since_us = None;
                 if self.nodes[node].disk.has_crashed() {
                     return self.on_node_crashed(node, "at the last write of the start");
                 }

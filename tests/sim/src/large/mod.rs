@@ -93,7 +93,7 @@ pub(crate) struct LargeRun {
     ledgers: BTreeMap<RaftGroupId, Ledger>,
     calls: BTreeMap<u64, Call>,
     /// Since when the cluster has reported that it is healthy.
-    healthy_since_us: Option<u64>,
+    pub(crate) healthy_since_us: Option<u64>,
     /// What the round is waiting for.
     obstacle: String,
 }
