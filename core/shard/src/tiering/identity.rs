@@ -113,6 +113,11 @@ impl OwnershipCheck {
         self.is_owner || is_planted(Bug::UploadsToAnyStore)
     }
 
+    /// Returns whether `store.read.only` was set at the latest check.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.checked_metadata.2
+    }
+
     /// Stops uploads until the next check, which is due at once.
     pub(super) fn invalidate(&mut self) {
         (self.is_owner, self.next_check_at_ms) = (false, 0);

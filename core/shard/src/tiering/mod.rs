@@ -235,12 +235,16 @@ impl Tiering {
         let due_since_ms = leader_state.uploads.due_since_ms(context, group);
         // Read once, because another shard can raise it at any time.
         let generation = context.generation_of(group);
+        if self.ownership_check.is_read_only() && !context.may_lack_records(group) {
+            // The original cluster may still be deleting objects. The records on this one's disks stay.
+            leader_state.stored_log_start.catch_up(context, group, term, ObjectList::local_start);
+        }
         // ORDER: a generation's marker must cover all objects of earlier generations, or a restore skips them.
         let may_store_marker = self.ownership_check.may_write()
             && !context.may_have_been_given_up()
             && !context.may_lack_records(group)
             && !leader_state.uploads.has_upload_before_generation(generation)
-            && leader_state.stored_log_start.catch_up(context, group, term);
+            && leader_state.stored_log_start.catch_up(context, group, term, ObjectList::end);
         if may_store_marker && leader_state.marker.store_if_due(context, group, term, generation) {
             if leader_state.scrub_at_ms <= context.now.mono_ms {
                 leader_state.scrub_at_ms = u64::MAX;
@@ -288,6 +292,10 @@ impl Tiering {
                 let could_write = self.ownership_check.may_write();
                 self.ownership_check.on_store_response(context, step, result);
                 if !could_write && self.ownership_check.may_write() {
+                    // Another owner may have moved the log starts since they were read.
+                    self.leader_states
+                        .values_mut()
+                        .for_each(|one| one.stored_log_start = recovered::StoredLogStart::default());
                     self.changed.extend(self.leader_states.keys());
                 }
             }

@@ -6,7 +6,7 @@
 //! ORDER: the leader stores no marker and no object before this is done, so a later leader still finds it undone.
 
 use chronik_core_metadata::membership::TERM_INCREASE;
-use chronik_wal::tiered::{History, StoreError, StoreResponse};
+use chronik_wal::tiered::{History, ObjectList, StoreError, StoreResponse};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::{RETRY_MS, Task};
@@ -22,8 +22,15 @@ pub(super) struct StoredLogStart {
 }
 
 impl StoredLogStart {
-    /// Takes the next step. Returns whether the partition lists no object that an earlier leader may have deleted.
-    pub(super) fn catch_up(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) -> bool {
+    /// Takes the next step. Returns whether the partition lists no object that an earlier leader may have deleted. The log
+    /// start does not pass `limit`.
+    pub(super) fn catch_up(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        term: Term,
+        limit: fn(&ObjectList) -> KafkaOffset,
+    ) -> bool {
         let Some(partition) = context.partitions.get_mut(&group) else { return false };
         let restored_term = context.snapshot.store.restored_term(&partition.name.topic_id);
         let list = partition.objects().filter(|list| {
@@ -32,7 +39,7 @@ impl StoredLogStart {
             is_recovered && !list.rows().is_empty() && partition.is_retained_in_store()
         });
         let Some(list) = list else { return true };
-        let Some(start) = self.offset.map(|stored| stored.min(list.end())) else {
+        let Some(start) = self.offset.map(|stored| stored.min(limit(list))) else {
             if self.next_request_at_ms <= context.now.mono_ms {
                 self.next_request_at_ms = u64::MAX;
                 let directory = partition.directory();

@@ -1,6 +1,7 @@
 //! `cluster recover --unsafe`: shows what will be lost, asks for confirmation, and runs the recovery. The
 //! recovery itself is in `node/repair/recover/mod.rs`.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};
 
 use chronik_wal::disk::OsDisk;
@@ -12,9 +13,6 @@ use super::{Failure, Outcome};
 use crate::config::cli::RecoverArgs;
 use crate::node::repair::RepairError;
 use crate::node::repair::recover::{RecoverySummary, plan};
-
-/// Maximum number of partitions named. The reported count always includes all of them.
-const PARTITIONS_LISTED_MAX: usize = 20;
 
 const STORE_NOTE: &str = "the node will only read the object store, because the original cluster may still need its \
                           objects; if that cluster is gone, run `chronik-server store take-over` to resume uploads\n";
@@ -66,7 +64,12 @@ fn warning(summary: &RecoverySummary) -> String {
     );
     text.push_str("- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n");
     if !summary.elsewhere.is_empty() {
-        let named = summary.elsewhere[..summary.elsewhere.len().min(PARTITIONS_LISTED_MAX)].join(", ");
+        let mut by_topic = BTreeMap::<&str, Vec<&str>>::new();
+        for (topic, index) in summary.elsewhere.iter().filter_map(|name| name.rsplit_once('-')) {
+            by_topic.entry(topic).or_default().push(index);
+        }
+        let named = by_topic.iter().map(|(topic, indexes)| format!("{topic}-{}", indexes.join(",")));
+        let named = Vec::from_iter(named).join("; ");
         text.push_str(&format!(
             "- {} partition(s) have NO replica on this node: {named}. Those of coordinators start empty, so \
              groups may lose their offsets. The others stay offline until they are deleted, or until `cluster \

@@ -298,7 +298,9 @@ impl<'a> Repair<'a> {
             (prefix.state.peer, prefix.state.configuration) =
                 (peer, chronik_raft::sole_voter_configuration(peer));
         }
+        let mut forgotten_count = 0;
         for newer in completeness::groups_newer_than_metadata(&state, &self.wals) {
+            forgotten_count += 1;
             prefix.corruption.get_or_insert_with(|| {
                 format!("the replica of Raft group {newer} is newer than the metadata log")
             });
@@ -307,6 +309,12 @@ impl<'a> Repair<'a> {
             self.repaired_groups.insert(
                 newer,
                 RepairedGroup { state: GroupState::default(), flushed: None, entries: Vec::new() },
+            );
+        }
+        if let Some(reason) = prefix.corruption.as_mut().filter(|_| forgotten_count > 0) {
+            *reason += &format!(
+                "; {forgotten_count} partition(s) that were created later are LOST with all their records, and only those in \
+                 segment files stay, in directories that end in -stray"
             );
         }
         Ok(Some((prefix, state)))
@@ -443,13 +451,14 @@ impl<'a> Repair<'a> {
             );
         }
         let partition = partition_id.directory_name();
+        let is_end_unknown = prefix.is_wal_corrupt && prefix.highest_offset == prefix.next_offset;
         let start = prefix.tiered_start.unwrap_or(prefix.state.log_start.offset);
         self.report.damaged.push(CorruptPartition {
             shard,
             partition,
             survives: (start, prefix.next_offset.max(start)),
             wal_entries: prefix.entries.len(),
-            known_end: prefix.highest_offset,
+            known_end: if is_end_unknown { KafkaOffset(-1) } else { prefix.highest_offset },
             known_start: prefix.recorded_log_start,
             reason,
         });

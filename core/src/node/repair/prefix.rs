@@ -33,6 +33,7 @@ pub(super) struct ValidPrefix {
     pub(super) highest_offset: KafkaOffset,
     pub(super) highest_term: Term,
     pub(super) corruption: Option<String>,
+    pub(super) is_wal_corrupt: bool,
     /// The unchanged hard state and configuration index, if the log still ends where it did. The replica may then keep
     /// its place among other replicas.
     pub(super) raft_state: Option<(HardState, RaftIndex)>,
@@ -105,6 +106,7 @@ impl Repair<'_> {
             files: None,
             entries: Vec::new(),
             corruption,
+            is_wal_corrupt,
             raft_state: None,
             tiered_start: None,
         };
@@ -120,6 +122,9 @@ impl Repair<'_> {
         }
         prefix.highest_term = prefix.highest_term.max(term);
         prefix.record_flush_point(recovered_group.flushed);
+        if is_wal_corrupt {
+            prefix.highest_offset = prefix.highest_offset.max(self.newest_segment_base(partition_id));
+        }
         for location in locations.values() {
             prefix.highest_term = prefix.highest_term.max(location.term);
         }
@@ -157,6 +162,14 @@ impl Repair<'_> {
         }
         prefix.compute_raft_state(is_wal_corrupt);
         Ok(prefix)
+    }
+
+    /// Returns the first offset of a partition's newest segment, which may lie beyond a corrupt one.
+    fn newest_segment_base(&self, partition_id: &PartitionIdentity) -> KafkaOffset {
+        let entries =
+            self.disk.list_dir(&self.store.data_dir.join(partition_id.directory_name())).unwrap_or_default();
+        let bases = entries.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse().ok());
+        KafkaOffset(bases.max().unwrap_or(0))
     }
 
     /// Returns the valid part of the partition files, or `None` if none of it is usable.

@@ -19,7 +19,7 @@ pub struct CorruptPartition {
     /// Number of log entries that survive in the WAL beyond the end of the files.
     pub wal_entries: usize,
     /// Exclusive end of the offsets that are known to be lost. If no offsets are known to be lost, this is at
-    /// most the end of `survives`.
+    /// most the end of `survives`, and −1 if a corrupt WAL may have had more.
     pub known_end: KafkaOffset,
     /// The previous log start offset. It is below the start of `survives` if the oldest files are lost.
     pub known_start: KafkaOffset,
@@ -38,6 +38,8 @@ impl CorruptPartition {
         }
         if to < self.known_end {
             lost.push(format!("offsets {to}..{} and any later ones", self.known_end));
+        } else if self.known_end < to && !lost.is_empty() {
+            lost.push(format!("and any from offset {to} on"));
         }
         match lost.is_empty() {
             true => "no known offsets, but possibly some after the surviving range".to_owned(),

@@ -124,6 +124,29 @@ fn deleted_and_aborted_records_do_not_return_when_the_wal_is_lost() {
 }
 
 #[test]
+fn the_commands_name_the_newest_offsets_that_are_lost_with_a_wal() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, _) = start_alone("announced-without-wal", Options::default(), &SMALL_SEGMENTS);
+    (0..5).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    delete_records(&mut cluster.connect(1), "t", 1);
+    let data_dir = cluster.data_dir(1);
+    let segment = |offset: i64| data_dir.join(format!("data/t-0/{offset:020}.log"));
+    eventually("the files are up to date", FORMATION_TIMEOUT, || segment(4).exists() && !segment(0).exists());
+    cluster.stop(1);
+    (1..4).for_each(|shard| fs::remove_dir_all(data_dir.join(format!("wal/{shard}"))).unwrap());
+    let assert_announced = |command: &str, text: &str| {
+        let mut server = Command::new(server_binary());
+        let output = server.args(command.split(' ')).arg("--data-dir").arg(&data_dir).output().unwrap();
+        let output = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.lines().any(|line| line.contains("t-0") && line.contains(text)), "{output}");
+    };
+    assert_announced("log repair", "any from offset 5 on");
+    fs::File::options().write(true).open(segment(2)).unwrap().write_all_at(b"y", 300_000).unwrap();
+    assert_announced("log repair", "offsets 2..4 and any later ones");
+    assert_announced("cluster recover --unsafe", "2..4 are DELETED");
+}
+
+#[test]
 fn a_partition_that_was_restarted_empty_keeps_its_leader_epoch_when_the_wal_is_lost() {
     let _machine = lock::machine_shared();
     let mut cluster = start("epoch-without-wal");

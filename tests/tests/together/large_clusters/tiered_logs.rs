@@ -181,6 +181,35 @@ fn an_idle_partition_whose_records_are_only_in_the_store_keeps_them_when_its_wal
 }
 
 #[test]
+fn a_node_that_is_recovered_alone_stops_listing_deleted_objects_before_it_takes_over_the_store() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("outdated-list-bucket");
+    let mut options = Options::five_nodes().kafka("log.retention.check.interval.ms", "200");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with("outdated-list", options);
+    cluster.create_on_nodes("t", &[&[1, 4, 5]], &TIERED_TOPIC_CONFIGS);
+    cluster.run_command("cluster move-leader t 0 1");
+    for _ in 0..2 {
+        cluster.fill("t", 0, 5, 10);
+        wait_until_remote(&mut cluster.connect(1), "t", 0);
+    }
+    cluster.stop(1);
+    let leader = cluster.leader("t", 0);
+    delete_records(&mut cluster.connect(leader), "t", 5);
+    cluster.wait("the first object is deleted", FORMATION_TIMEOUT, |_| {
+        objects_below(bucket.path()).iter().all(|(_, key)| key.next.0 > 5)
+    });
+    [2, 3, 4, 5].into_iter().for_each(|node| cluster.kill(node));
+    let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
+    program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(1)));
+    cluster.restart(1);
+    cluster.wait("the deletion is repeated", FORMATION_TIMEOUT, |cluster| {
+        list_offset(&mut cluster.connect(1), "t", 0, -2) == (0, 5)
+    });
+    assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
 fn a_log_continues_without_an_object_that_is_missing() {
     let _machine = lock::machine_shared();
     let (mut cluster, bucket) = start_tiered("tiered-missing");

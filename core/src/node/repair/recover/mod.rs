@@ -177,9 +177,8 @@ impl Recovery<'_> {
                 let new_replica = Replica { node, peer: state.next_ids().1 };
                 assign_sole_replica(&mut state, topic.id, index, (new_replica, last));
                 self.summary.kept += 1;
-                if last == RaftIndex(0) && local.is_some_and(|one| partition.adding.contains(&one)) {
-                    let reason =
-                        "its replica on this node was new and had no records yet, so it starts empty";
+                if last == RaftIndex(0) && prefix.as_ref().is_none_or(|prefix| prefix.corruption.is_none()) {
+                    let reason = "its replica on this node had no records yet, so it starts empty";
                     self.summary.damaged.push((partition_id.directory_name(), reason.to_owned()));
                 }
                 if prefix.is_none() && recorded_term > 0 {
@@ -204,10 +203,14 @@ impl Recovery<'_> {
             let (start, end) =
                 (prefix.tiered_start.unwrap_or(prefix.state.log_start.offset), prefix.next_offset);
             let mut reason = format!("{reason}. It keeps offsets {start}..{}", end.max(start));
-            if end < prefix.highest_offset {
+            let lost = [prefix.recorded_log_start.0..start.0, end.0..prefix.highest_offset.0];
+            let lost = Vec::from_iter(
+                lost.iter().filter(|range| !range.is_empty()).map(|range| format!("{range:?}")),
+            );
+            if !lost.is_empty() {
                 reason += &format!(
-                    "; offsets {end}..{} are DELETED even where they are intact, so copy the data directory first",
-                    prefix.highest_offset
+                    "; offsets {} are DELETED even where they are intact, so copy the data directory first",
+                    lost.join(" and ")
                 );
             }
             self.summary.damaged.push((partition_id.directory_name(), reason));
