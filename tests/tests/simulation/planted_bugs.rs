@@ -441,10 +441,10 @@ fn planted_bugs_of_large_clusters_are_found() {
 }
 
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does. To look for a new first
-/// seed, set `CHRONIK_BUG` to a part of the bug's name, and `CHRONIK_FIRST`.
+/// seed, set `CHRONIK_TEST_BUG` to a part of the bug's name, and `CHRONIK_FIRST`.
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
 fn assert_planted_bug_is_detected(planted_bug: PlantedBug, first: u64, plan: impl Fn(u64) -> RunPlan) {
-    let first = match std::env::var("CHRONIK_BUG") {
+    let first = match std::env::var("CHRONIK_TEST_BUG") {
         Ok(name) if !format!("{planted_bug:?}").contains(&name) => return,
         Ok(_) => env_number("CHRONIK_FIRST").unwrap_or(first),
         Err(_) => first,

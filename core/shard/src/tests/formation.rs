@@ -453,6 +453,8 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     cluster.wait_until("the replacement replica is assigned", |cluster| {
         cluster[leader].shard.context.partitions[&group].members.len() == 4
     });
+    // Until the empty directory was registered, the old one might have returned.
+    sent.set(0);
     let voters = |cluster: &Cluster| {
         cluster[leader].shard.context.driver.configuration(group).unwrap().get_voters().to_vec()
     };

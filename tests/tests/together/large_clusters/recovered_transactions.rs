@@ -128,11 +128,14 @@ fn the_commands_name_the_newest_offsets_that_are_lost_with_a_wal() {
     let _machine = lock::machine_shared();
     let (mut cluster, _) = start_alone("announced-without-wal", Options::default(), &SMALL_SEGMENTS);
     (0..5).for_each(|_| cluster.fill("t", 0, 1, 600_000));
-    delete_records(&mut cluster.connect(1), "t", 1);
     let data_dir = cluster.data_dir(1);
     let segment = |offset: i64| data_dir.join(format!("data/t-0/{offset:020}.log"));
-    eventually("the files are up to date", FORMATION_TIMEOUT, || segment(4).exists() && !segment(0).exists());
+    eventually("the files are up to date", FORMATION_TIMEOUT, || segment(4).exists());
     cluster.stop(1);
+    // As after retention, when the entry of the deletion is lost with the WAL.
+    ["log", "raft"]
+        .iter()
+        .for_each(|extension| fs::remove_file(segment(0).with_extension(extension)).unwrap());
     (1..4).for_each(|shard| fs::remove_dir_all(data_dir.join(format!("wal/{shard}"))).unwrap());
     let assert_announced = |command: &str, text: &str| {
         let mut server = Command::new(server_binary());
