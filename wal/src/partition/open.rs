@@ -123,6 +123,24 @@ impl PartitionLog {
         }
         Ok(())
     }
+
+    /// Like [`Self::remove_snapshots_above`], for files that are not open. Internal.
+    ///
+    /// # Errors
+    /// If a disk operation fails.
+    #[doc(hidden)]
+    pub fn remove_stored_snapshots_above(
+        disk: &dyn Disk,
+        store: &FileStore,
+        identity: &PartitionIdentity,
+        offset: KafkaOffset,
+    ) -> Result<(), FilesError> {
+        let mut log = Self::new(store, identity.clone(), LogStart::default(), FileLimits::default());
+        if disk.exists(&log.dir).map_err(|error| FilesError::read(&log.dir, error))? {
+            log.snapshots = DirectoryListing::read(disk, &log.dir)?.snapshots;
+        }
+        log.remove_snapshots_above(disk, offset)
+    }
 }
 
 /// Opens a directory in which no segment is valid. If the log start is above 0, producer snapshots at or

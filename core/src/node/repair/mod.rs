@@ -12,8 +12,8 @@
 //! (KIP-320), instead of receiving different records at offsets that they have already seen.
 //!
 //! A repair writes new WALs and then switches to them atomically (`reshard::repair_wals`). Apart from the markers of
-//! `repaired.rs`, it changes nothing else, so an interrupted repair has no effect and can be run again.
-//! The next start truncates excess data in the
+//! `repaired.rs` and the producer snapshots of partitions whose WAL is corrupt, it changes nothing else, so an
+//! interrupted repair loses no record and can be run again. The next start truncates excess data in the
 //! partition files, as usual.
 //!
 //! The metadata log defines which topics exist and is never reconstructed by guessing. If it is corrupt, a
@@ -183,6 +183,8 @@ struct Repair<'a> {
     repaired_groups: BTreeMap<RaftGroupId, RepairedGroup>,
     /// Partition files that must be synced before a checkpoint refers to them.
     files: Vec<(PartitionIdentity, Salvaged)>,
+    /// The partitions whose WAL may have lost a log start offset, and the first offset of their files.
+    uncertain_log_starts: Vec<(PartitionIdentity, KafkaOffset)>,
     /// The corrupt partitions that only their other replicas can restore, and whether the corruption is in the WAL.
     corrupt_replicated_partitions: Vec<(String, bool)>,
     /// The partitions whose loss the node announces at its next start.
@@ -213,6 +215,7 @@ impl<'a> Repair<'a> {
             report: Report::default(),
             repaired_groups: BTreeMap::new(),
             files: Vec::new(),
+            uncertain_log_starts: Vec::new(),
             corrupt_replicated_partitions: Vec::new(),
             shortened_internal_partitions: Vec::new(),
         })
@@ -423,6 +426,7 @@ impl<'a> Repair<'a> {
             self.find_valid_prefix(config, partition_id, &recovered_group, reason.map(str::to_owned), peer)?;
         if reason.is_some() {
             self.restore_log_start(partition_id, &mut prefix)?;
+            prefix.is_log_start_uncertain = topic.config.cleanup_delete;
         }
         if prefix.state.log_start.index > recovered_group.state.unwrap_or_default().log_start.index {
             // The producer state is that of the old start. Its open transactions may have ended in the lost segments, and would
@@ -444,7 +448,7 @@ impl<'a> Repair<'a> {
         mut prefix: ValidPrefix,
         has_replicas: bool,
     ) {
-        let Some(mut reason) = prefix.corruption else { return };
+        let Some(mut reason) = prefix.corruption.take() else { return };
         if has_replicas && prefix.raft_state.is_some() {
             reason.push_str(
                 " (repair it only if no other replica has these offsets; otherwise just start the node)",
@@ -479,10 +483,37 @@ impl<'a> Repair<'a> {
         {
             self.shortened_internal_partitions.push(partition_id.directory_name());
         }
+        self.keep_prefix(partition_id, prefix);
+    }
+
+    /// Plans that the partition continues with its valid prefix.
+    fn keep_prefix(&mut self, partition_id: PartitionIdentity, prefix: ValidPrefix) {
+        if prefix.is_log_start_uncertain {
+            self.uncertain_log_starts.push((partition_id.clone(), prefix.state.log_start.base_offset));
+        }
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
         let repaired = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
         self.repaired_groups.insert(partition_id.group, repaired);
         self.files.extend(prefix.files.map(|files| (partition_id, files)));
+    }
+
+    /// Prepares the partition files for the new WALs.
+    ///
+    /// A producer snapshot omits the aborted transactions below the log start at the time it was written. If
+    /// only the corrupt WAL recorded that log start, their records return, and would count as committed. Such
+    /// snapshots cannot be told from the others, so all that cover records in the files are removed, and the
+    /// next start replays the log instead.
+    ///
+    /// ORDER: call before the WALs are switched. The files must be durable up to the checkpoint that the new
+    /// WALs will record, and those WALs no longer show the corruption.
+    fn prepare_files(&self) -> Result<(), FilesError> {
+        for (partition_id, start) in &self.uncertain_log_starts {
+            PartitionLog::remove_stored_snapshots_above(self.disk, &self.store, partition_id, *start)?;
+        }
+        for (partition_id, salvaged) in &self.files {
+            PartitionLog::sync_salvaged(self.disk, &self.store, partition_id, salvaged)?;
+        }
+        Ok(())
     }
 
     fn execute(
@@ -512,10 +543,7 @@ impl<'a> Repair<'a> {
             repaired::mark(self.disk, data_dir, partition)
                 .map_err(WalError::io("marking a repair", data_dir))?;
         }
-        // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
-        for (partition_id, salvaged) in &self.files {
-            PartitionLog::sync_salvaged(self.disk, &self.store, partition_id, salvaged)?;
-        }
+        self.prepare_files()?;
         repair_wals(self.disk, data_dir, identity, template, &self.repaired_groups)?;
         self.report.repaired = true;
         Ok(())

@@ -34,6 +34,8 @@ pub(super) struct ValidPrefix {
     pub(super) highest_term: Term,
     pub(super) corruption: Option<String>,
     pub(super) is_wal_corrupt: bool,
+    /// Whether the corrupt WAL may have had a later log start offset than the files show.
+    pub(super) is_log_start_uncertain: bool,
     /// The unchanged hard state and configuration index, if the log still ends where it did. The replica may then keep
     /// its place among other replicas.
     pub(super) raft_state: Option<(HardState, RaftIndex)>,
@@ -54,7 +56,7 @@ pub(super) fn state_of_sole_voter(peer: PeerId) -> GroupState {
 
 impl Repair<'_> {
     /// Repeats the deletions that the files record, for a WAL that may have lost the log start offset. Deleted records would
-    /// otherwise return, and the aborted ones among them as committed, because the producer state no longer lists them.
+    /// otherwise return.
     pub(super) fn restore_log_start(
         &self,
         partition_id: &PartitionIdentity,
@@ -107,6 +109,7 @@ impl Repair<'_> {
             entries: Vec::new(),
             corruption,
             is_wal_corrupt,
+            is_log_start_uncertain: false,
             raft_state: None,
             tiered_start: None,
         };

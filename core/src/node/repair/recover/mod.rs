@@ -12,8 +12,8 @@
 //! with its old data, its messages match no replica here, and it can lead only in an older term. The data of
 //! the other nodes must still be deleted, because they could form a majority among themselves.
 //!
-//! A recovery writes new WALs and then switches to them atomically. It changes nothing else, so an
-//! interrupted recovery can be run again.
+//! A recovery writes new WALs and then switches to them atomically. Apart from the producer snapshots of
+//! partitions whose WAL is corrupt, it changes nothing else, so an interrupted recovery can be run again.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,7 +23,7 @@ use chronik_raft::sole_voter_configuration;
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::LogStart;
 use chronik_wal::identity::Identity;
-use chronik_wal::partition::{PartitionIdentity, PartitionLog, ReplacedReplicaDir};
+use chronik_wal::partition::{PartitionIdentity, ReplacedReplicaDir};
 use chronik_wal::reshard::{RepairedGroup, finish_switch, repair_wals};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
@@ -118,10 +118,7 @@ impl Recovery<'_> {
     /// See [`RepairError`]; nothing has been changed then.
     pub fn execute(self) -> Result<RecoverySummary, RepairError> {
         let Self { repair, data_dir, identity, template, summary } = self;
-        // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
-        for (partition_id, salvaged) in &repair.files {
-            PartitionLog::sync_salvaged(repair.disk, &repair.store, partition_id, salvaged)?;
-        }
+        repair.prepare_files()?;
         repair_wals(repair.disk, data_dir, identity, &template, &repair.repaired_groups)?;
         outdated::clear(repair.disk, data_dir)
             .map_err(WalError::io("removal of the outdated marker", data_dir))?;
@@ -216,10 +213,7 @@ impl Recovery<'_> {
             self.summary.damaged.push((partition_id.directory_name(), reason));
         }
         prefix.become_sole_voter(peer);
-        let flushed = prefix.files.as_ref().and_then(|files| files.end);
-        let repaired = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
-        self.repair.repaired_groups.insert(partition_id.group, repaired);
-        self.repair.files.extend(prefix.files.map(|files| (partition_id, files)));
+        self.repair.keep_prefix(partition_id, prefix);
     }
 
     /// Restarts the metadata Raft group at the end of its log, from a metadata image that contains only this
