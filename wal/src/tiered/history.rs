@@ -98,19 +98,30 @@ impl History {
     }
 
     /// Returns the response to [`Self::request`] for a directory with these names. Internal.
+    ///
+    /// The end of tiered storage leaves only a start marker. It may be that of an abandoned history, so it counts only up
+    /// to the first object that exists.
     #[doc(hidden)]
     pub fn response<'a>(names: impl Iterator<Item = &'a str>) -> StoreResponse {
-        let mut history = Self::default();
-        names.for_each(|name| history.add(name));
+        let (mut history, mut listing) = (Self::default(), Listing::default());
+        for name in names {
+            history.add(name);
+            listing.add(name, 0);
+        }
+        if history.generation == 0 {
+            let first_object = listing.objects.keys().next();
+            history.log_start = first_object.map_or(listing.start, |key| key.from.min(listing.start));
+        }
         StoreResponse::Data(history.to_string().into())
     }
 
-    /// Returns the log start in such a response. Internal.
+    /// Returns the log start in such a response. One from a start marker does not pass `kept_from`. Internal.
     #[doc(hidden)]
     #[must_use]
-    pub fn log_start_of(response: &StoreResponse) -> Option<KafkaOffset> {
+    pub fn log_start_of(response: &StoreResponse, kept_from: KafkaOffset) -> Option<KafkaOffset> {
         let StoreResponse::Data(name) = response else { return None };
-        Some(Self::parse(str::from_utf8(name).ok()?)?.log_start)
+        let Self { generation, log_start, .. } = Self::parse(str::from_utf8(name).ok()?)?;
+        Some(if generation == 0 { log_start.min(kept_from) } else { log_start })
     }
 
     pub(super) fn parse(name: &str) -> Option<Self> {

@@ -1,7 +1,8 @@
 //! Brings a recovered partition's log start up to the one in the store (core/docs/safety.md, rule 27). Runs on the leader's
 //! shard.
 //!
-//! The surviving copy may have missed a deletion, and then lists objects that the lost leader has deleted.
+//! The surviving copy may have missed a deletion or the end of tiered storage, and then lists objects that the lost leader
+//! has deleted.
 //!
 //! ORDER: the leader stores no marker and no object before this is done, so a later leader still finds it undone.
 
@@ -70,8 +71,17 @@ impl StoredLogStart {
         result: Result<StoreResponse, StoreError>,
     ) {
         self.next_request_at_ms = context.now.mono_ms + RETRY_MS;
+        let Some(partition) = context.partitions.get(&group) else { return };
+        let restored = context.snapshot.store.restored.get(&partition.name.topic_id);
+        let first_row = partition.objects().and_then(|list| list.rows().first());
+        // The response does not show which objects exist in the directory of an earlier cluster.
+        let begins_in_origin = restored
+            .zip(first_row)
+            .is_some_and(|(topic, row)| topic.origin_of(partition.name.index, row.key.id.term).is_some());
+        // Read once, because records that leave the disk later are in the store again.
+        let kept_from = if begins_in_origin { partition.log_start } else { partition.deletable_below() };
         match result {
-            Ok(response) => self.offset = History::log_start_of(&response),
+            Ok(response) => self.offset = History::log_start_of(&response, kept_from),
             Err(error) => context.record_store_failure(group, "read the log start offset", &error),
         }
     }

@@ -92,6 +92,20 @@ fn a_restore_includes_an_uncommitted_object_and_respects_the_start_marker() {
 }
 
 #[test]
+fn a_start_marker_alone_deletes_no_record_that_exists() {
+    let log_start = |names: &[&str], kept_from: i64| {
+        let response = History::response(names.iter().copied());
+        History::log_start_of(&response, KafkaOffset(kept_from)).unwrap().0
+    };
+    let start = "start-00000000000000000030";
+    let object = ObjectKey { from: KafkaOffset(10), next: KafkaOffset(20), id: id(1) }.to_string();
+    assert_eq!(log_start(&[], 50), 0);
+    assert_eq!([log_start(&[start], 50), log_start(&[start], 20)], [30, 20]);
+    assert_eq!(log_start(&[start, object.as_str()], 50), 10);
+    assert_eq!(log_start(&[start, "history.7.25.40.3.4"], 20), 25);
+}
+
+#[test]
 fn a_restore_ends_before_an_upload_that_did_not_arrive() {
     let mut partition = TieredPartition::with_objects(10);
     partition.remove_object(9);
