@@ -74,6 +74,11 @@ impl ControllerHost {
         request: &ControllerRequest,
         timeout_ms: u32,
     ) {
+        if let ControllerRequest::Register(node, broker) = request
+            && let Some(rejection) = self.removed_voter_error(context, *node, broker)
+        {
+            return self.reply_without_change(context, requester, rejection, timeout_ms);
+        }
         let now_ms = context.now.mono_ms;
         let all_support = |version| {
             self.state.brokers().keys().all(|node| {

@@ -63,6 +63,26 @@ impl ControllerHost {
             && !InternalBug::EarlyTakeover.is_planted()
     }
 
+    /// Returns the rejection if a node was removed, and the metadata quorum still needs the vote of its earlier directory.
+    /// That directory would otherwise commit its own replacement when it returns.
+    pub(super) fn removed_voter_error(
+        &self,
+        context: &ShardContext,
+        node: NodeId,
+        broker: &Broker,
+    ) -> Option<ControllerReply> {
+        let state = self.controller.as_ref()?.speculative_state();
+        let replaces_voter = !state.brokers().contains_key(&node)
+            && state.leaving().any(|one| one.node == node && one.directory != broker.directory);
+        (replaces_voter && !context.has_quorum_without(RaftGroupId::METADATA, Some(node))).then(|| {
+            let reason = format!(
+                "node {node} was removed, but the metadata quorum has no majority without the data directory that it had \
+                 before: start the other nodes, or start this node on that directory"
+            );
+            ControllerReply::Refused(ResponseError::BrokerNotAvailable, reason)
+        })
+    }
+
     /// Asks the leaders of the registered directory's partitions whether they need it.
     pub(super) fn begin_takeover(
         &mut self,

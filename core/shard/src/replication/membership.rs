@@ -373,6 +373,9 @@ impl Replication {
             // decides which. In the first case the replica restarts under a new peer id, through an ordinary
             // reassignment.
             Step::Change(MemberChange::AddLearner(peer)) if !is_reassigning => {
+                // Only one is replaced, and the others keep their ids and logs. Clients would be told that there is no
+                // majority if one were down while another was being replaced.
+                let peer = unreachable_former_member(context, group, target).unwrap_or(peer);
                 self.request_replica_replacement(context, group, peer)
             }
             Step::Change(MemberChange::AddLearner(_)) if has_lost_base_index(context, group) => {
@@ -489,6 +492,20 @@ impl Replication {
 fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     context.driver.is_caught_up(group, peer)
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
+}
+
+/// Returns a replica of `target` that has left the Raft group, and whose node is unreachable or fenced.
+fn unreachable_former_member(
+    context: &ShardContext,
+    group: RaftGroupId,
+    target: &[Replica],
+) -> Option<PeerId> {
+    let members = context.driver.progress(group);
+    let has_left = |peer: &PeerId| members.iter().all(|member| member.peer != *peer);
+    let is_unreachable = |peer: &PeerId| {
+        context.reachable_node(group, *peer).is_none_or(|node| context.snapshot.fenced.contains(&node))
+    };
+    target.iter().map(|replica| replica.peer).filter(has_left).find(is_unreachable)
 }
 
 /// Returns whether `log repair` has cut the only replica's log before the index up to which new replicas skip configuration

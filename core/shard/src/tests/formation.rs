@@ -415,6 +415,29 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
     }
 }
 
+/// The removal is accepted because the dead node is not fenced yet, so the removed node remains a voter.
+#[test]
+fn empty_directory_waits_while_the_metadata_quorum_needs_its_removed_node() {
+    let mut cluster = formed_cluster();
+    cluster.advance(1_000);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let (dead, removed) =
+        (cluster.other_running_nodes(controller)[0], cluster.other_running_nodes(controller)[1]);
+    let last_index =
+        |cluster: &Cluster| cluster[controller].shard.context.driver.last_index(RaftGroupId::METADATA);
+    cluster.kill(dead, true);
+    unregister_broker(&mut cluster, removed);
+    cluster.advance(500);
+    assert!(cluster[controller].shard.context.snapshot.departures.leaving.contains_key(&NodeId(removed)));
+    let before = last_index(&cluster);
+    cluster.kill(removed, true);
+    cluster.restart_wiped(removed);
+    cluster.advance(2_000);
+    assert_eq!(last_index(&cluster), before, "the earlier directory could commit its own replacement");
+    cluster.restart(dead);
+    cluster.wait_until("the wiped node has joined again", is_fully_formed);
+}
+
 /// A replica that was lost with its disk must get no messages, because the new replica on that node would
 /// discard them all. It must be removed first, because if both replicas were voters, losing one more node
 /// would cost the quorum.

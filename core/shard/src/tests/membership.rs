@@ -229,6 +229,40 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
     }
 }
 
+/// Both followers have left the Raft group when the shrink is cancelled, and one of them is down.
+#[test]
+fn late_cancel_of_a_shrink_does_not_hide_the_leader_while_a_node_is_down() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let followers = cluster.other_running_nodes(leader);
+    let (running, down) = match followers[1] == controller {
+        true => (followers[1], followers[0]),
+        false => (followers[0], followers[1]),
+    };
+    let voter_count = |cluster: &Cluster| {
+        cluster[leader].shard.context.driver.configuration(group).map_or(0, |members| members.voters.len())
+    };
+    cluster.kill(down, true);
+    cluster.wait_until("the node is fenced", |cluster| {
+        cluster[leader].shard.context.snapshot.fenced.contains(&NodeId(down))
+    });
+    reassign(&mut cluster, &[leader]);
+    cluster.wait_until("the leader is the only voter", |cluster| voter_count(cluster) == 1);
+    let all = [leader, running, down];
+    reassign(&mut cluster, &all);
+    cluster.wait_until("the running follower is a voter again", |cluster| {
+        let snapshot = &cluster[leader].shard.context.snapshot;
+        let view = &snapshot.topic(TOPIC).expect("the topic exists").partitions[0];
+        assert!(!snapshot.lacks_majority(view), "{view:?}");
+        voter_count(cluster) == 2
+    });
+    assert_eq!(cluster.produce(leader, group, batch_of_size(10), Acks::All).error, ErrorCode::None);
+    cluster.restart(down);
+    cluster.wait_until("all three replicas are voters", |cluster| {
+        voter_count(cluster) == 3 && are_all_partitions_on(cluster, &all)
+    });
+}
+
 /// The addition of a replica is cancelled while its membership change is still uncommitted. The Raft
 /// configuration then matches the target for a while, but the replica must still be removed once it has
 /// joined.
