@@ -1,4 +1,4 @@
-//! The gate's own logic: its selection of ignored tests, and its check of exported items.
+//! The gate's own logic: its selection of ignored tests, which failed tests it repeats, and its check of exported items.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -54,6 +54,46 @@ fn five_consecutive_commits_run_every_test_and_a_change_selects_its_subject() {
         for prefix in prefixes.split(' ') {
             assert!(all.iter().any(|test| test.starts_with(prefix)), "no ignored test begins with {prefix}");
         }
+    }
+}
+
+const TIMED_OUT: &str = "     Running tests/together/main.rs (target/debug/deps/together-1)
+test suite::slow ... FAILED
+
+---- suite::slow stdout ----
+
+thread 'suite::slow' (7) panicked at tests/src/process.rs:52:5:
+timed out after 60s waiting for this condition: a leader is elected
+--- log of node 1 ---
+test result: FAILED. 3 passed; 1 failed
+error: test failed, to rerun pass `-p chronik-tests --test together`
+";
+
+#[test]
+fn a_failed_test_is_repeated_only_if_every_failure_is_a_timeout() {
+    let directory = paths::scratch("timeouts");
+    let repeated = |log: &str| {
+        let path = directory.path().join("tests.log");
+        fs::write(&path, log).unwrap();
+        let mut command = Command::new(paths::repository().join(".ci/timeouts"));
+        let output = command.stdin(File::open(path).unwrap()).output().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    };
+    assert_eq!(repeated(TIMED_OUT).as_deref(), Some("together suite::slow\n"));
+    let assertion = TIMED_OUT.replace("slow", "wrong").replace("timed out after", "assertion failed:");
+    for (case, log) in [
+        ("an assertion in another test", format!("{TIMED_OUT}{assertion}")),
+        (
+            "a panic in a server",
+            TIMED_OUT.replace("--- log", "thread 'shard' panicked at a.rs:1:1:\n--- log"),
+        ),
+        ("a seed", TIMED_OUT.replace("together", "simulation")),
+        ("a unit test", TIMED_OUT.replace("tests/together/main.rs", "unittests src/lib.rs")),
+        ("a program that crashed", format!("{TIMED_OUT}error: test failed, to rerun pass `--lib`\n")),
+        ("a test without output", format!("{TIMED_OUT}test suite::silent ... FAILED\n")),
+        ("no failed test", String::new()),
+    ] {
+        assert!(repeated(&log).is_none(), "{case}");
     }
 }
 

@@ -125,7 +125,7 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
 
 #[test]
 #[ignore = "needs the server of an older commit"]
-fn on_demand_consumers_do_not_wait_for_a_node_that_dies_before_its_upgrade() {
+fn on_demand_five_nodes_serve_consumers_while_one_that_died_before_its_upgrade_is_down() {
     let _machine = lock::machine_shared();
     let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
     let mut cluster =
@@ -152,7 +152,7 @@ fn on_demand_consumers_do_not_wait_for_a_node_that_dies_before_its_upgrade() {
 
 #[test]
 #[ignore = "needs the server of an older commit"]
-fn on_demand_disks_are_replaced_in_the_middle_of_an_upgrade_of_five_nodes() {
+fn on_demand_five_nodes_get_new_disks_in_the_middle_of_an_upgrade_and_a_rollback() {
     let _machine = lock::machine_shared();
     let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
     let newer = server_binary();
