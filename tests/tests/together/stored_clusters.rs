@@ -142,7 +142,9 @@ fn a_stored_recovery_ends_with_all_its_replicas_and_keeps_the_files_of_a_survivo
     let _ = stored::unpack(GIVEN_UP_COMMIT, cluster.directory());
     cluster.start_all();
     cluster.wait("the partition has four replicas", FORMATION_TIMEOUT, |cluster| {
-        cluster.replicas("t", 0).len() == 4
+        // The replicas from before the recovery are four too.
+        cluster.try_command("cluster status").1.contains("0 reassigning")
+            && cluster.replicas("t", 0).len() == 4
     });
     cluster.wait_in_sync("t", FORMATION_TIMEOUT);
     assert_eq!(cluster.readable("t"), 3);

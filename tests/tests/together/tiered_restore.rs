@@ -15,7 +15,12 @@ use chronik_tests::store::{
 };
 use chronik_tests::topics::{alter, create_replicated, delete, delete_records};
 use chronik_tests::{http, lock, paths, program};
+use chronik_wal::disk::OsDisk;
+use chronik_wal::identity::Identity;
 use chronik_wal::records::BatchBuilder;
+use chronik_wal::recovery::recover;
+use chronik_wal::shard_wal::WalConfig;
+use chronik_wal::types::{NodeId, ShardId};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -174,14 +179,31 @@ fn restore_table() -> (Fixture, TempDir) {
     (fixture, directory)
 }
 
+/// Waits until a checkpoint has passed that record, and returns the directory of its files. Until then, a start
+/// restores them from the WAL.
+fn wait_for_checkpoint(cluster: &Cluster, node: i32) -> PathBuf {
+    let data_dir = cluster.data_dir(node);
+    let files = data_dir.join("data/table-0");
+    eventually("the record is in a file", TIMEOUT, || files.exists());
+    let identity = Identity::load(&OsDisk, &data_dir, NodeId(node)).unwrap().unwrap();
+    eventually("a checkpoint has passed the record", TIMEOUT, || {
+        (0..identity.shards).any(|shard| {
+            let config = WalConfig::new(identity.wal_root(&data_dir), identity.wal(ShardId(shard)));
+            recover(&OsDisk, &config).is_ok_and(|wal| {
+                wal.groups.values().any(|group| group.flushed.is_some_and(|point| point.position > 900_000))
+            })
+        })
+    });
+    files
+}
+
 #[test]
 fn a_restored_compacted_partition_whose_log_is_empty_after_a_recovery_copies_its_objects_again() {
     let _machine = lock::machine_shared();
     let (mut fixture, _directory) = restore_table();
     let cluster = &mut fixture.cluster;
     let node = cluster.leader("table", 0);
-    let files = cluster.data_dir(node).join("data/table-0");
-    eventually("the record is in a file", TIMEOUT, || files.exists());
+    let files = wait_for_checkpoint(cluster, node);
     (1..=3).for_each(|id| _ = cluster.stop(id));
     std::fs::remove_dir_all(files).unwrap();
     for command in ["log repair --accept-loss", "cluster recover --unsafe --yes"] {
@@ -200,8 +222,7 @@ fn a_restored_compacted_partition_continues_after_a_repair_without_its_objects()
     let cluster = &mut fixture.cluster;
     cluster.allow_in_log("object");
     let node = cluster.leader("table", 0);
-    let files = cluster.data_dir(node).join("data/table-0");
-    eventually("the record is in a file", TIMEOUT, || files.exists());
+    let files = wait_for_checkpoint(cluster, node);
     cluster.stop(node);
     std::fs::remove_dir_all(files).unwrap();
     objects_below(&fixture.bucket).into_iter().for_each(|(path, _)| std::fs::remove_file(path).unwrap());

@@ -17,8 +17,7 @@ fn a_replica_that_was_given_up_repairs_a_copy_whose_oldest_records_have_been_del
         .into_iter()
         .for_each(|error| cluster.allow_in_log(error));
     fill_segments(&mut cluster, &[1, 4, 5]);
-    let leader = cluster.leader("t", 0);
-    delete_records(&mut cluster.connect(leader), "t", 1);
+    delete_on_leader(&mut cluster, 1);
     cluster.wait("the segment is deleted", FORMATION_TIMEOUT, |cluster| !oldest_segment(cluster, 1).exists());
     [1, 4, 5].into_iter().for_each(|node| _ = cluster.stop(node));
     let path = cluster.data_dir(1).join(format!("data/t-0/{:020}.log", 1));

@@ -21,7 +21,7 @@ use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::groups::{SHARE_RESET_EARLIEST, ShareTestMember, init_share_group};
 use chronik_tests::records::batch;
 use chronik_tests::store::{TIERED_TOPIC_CONFIGS, list_offset, objects_below, wait_until_remote};
-use chronik_tests::topics::{alter_group, delete_records};
+use chronik_tests::topics::{alter_group, delete_records, try_delete_records};
 use chronik_tests::transactions::{TransactionalProducer, fetch, find_coordinator};
 use chronik_tests::{http, lock, paths, program};
 
@@ -49,6 +49,15 @@ fn fill_segments(cluster: &mut Cluster, nodes: &[i32]) {
     (0..5).for_each(|_| _ = cluster.run_command(&format!("produce t --file {}", path.display())));
     cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {
         nodes.iter().all(|node| cluster.data_dir(*node).join(format!("data/t-0/{:020}.log", 4)).exists())
+    });
+}
+
+/// Deletes the records of `t` before an offset, also if its leader changes meanwhile.
+fn delete_on_leader(cluster: &mut Cluster, before: i64) {
+    cluster.wait("the records are deleted", FORMATION_TIMEOUT, |cluster| {
+        cluster.agreed_leaders("t").is_some_and(|leaders| {
+            try_delete_records(&mut cluster.connect(leaders[&0]), "t", before) == (0, before)
+        })
     });
 }
 
@@ -131,6 +140,7 @@ fn start_late_beside_two_dead_nodes(are_silent: bool) {
     fs::rename(cluster.data_dir(late), &disk).unwrap();
     others[2..].iter().for_each(|node| if are_silent { cluster.pause(*node) } else { cluster.kill(*node) });
     cluster.spawn(late);
+    cluster.wait("the empty directory exists", FORMATION_TIMEOUT, |cluster| cluster.data_dir(late).exists());
     cluster.wait("the controller has stepped down", FORMATION_TIMEOUT, |cluster| {
         http::get(&cluster.admin_address(controller), "/health")
             .is_ok_and(|(_, body)| body.contains("no_controller"))

@@ -4,6 +4,8 @@ use chronik_net::codec::ApiKey;
 use chronik_tests::process::eventually;
 use chronik_tests::topics::str_bytes;
 use chronik_tests::transactions::end_offset;
+use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
+use chronik_wal::types::KafkaOffset;
 use kafka_protocol::messages::describe_producers_request::TopicRequest;
 use kafka_protocol::messages::{DescribeProducersRequest, DescribeProducersResponse};
 
@@ -25,6 +27,26 @@ fn start_with_coordinator(name: &str, nodes: &[i32]) -> Cluster {
 
 fn start_producer(cluster: &mut Cluster) -> (i64, i16) {
     cluster.start_transactional_producer("mover")
+}
+
+/// Writes a record to `t`, also if its leader or the coordinator changes meanwhile.
+fn produce_record(cluster: &mut Cluster, producer: &mut TransactionalProducer, value: &str) {
+    cluster.wait("the record is accepted", FORMATION_TIMEOUT, |cluster| {
+        cluster.running_ids().into_iter().any(|node| {
+            producer.connection = cluster.connect(node);
+            producer.produce("t", value) == 0
+        })
+    });
+}
+
+/// Ends the transaction, also if the coordinator changes meanwhile.
+fn end_transaction(cluster: &mut Cluster, producer: &mut TransactionalProducer, commits: bool) {
+    cluster.wait("the transaction has ended", FORMATION_TIMEOUT, |cluster| {
+        cluster.running_ids().into_iter().any(|node| {
+            producer.connection = cluster.connect(node);
+            producer.end_transaction(commits) == 0
+        })
+    });
 }
 
 #[test]
@@ -121,6 +143,39 @@ fn deleted_and_aborted_records_do_not_return_when_the_wal_is_lost() {
     lose_wals(&mut cluster);
     let offsets = cluster.run_command("consume t --from beginning --until-end --format %o");
     assert_eq!(offsets.lines().next(), Some("2"));
+}
+
+#[test]
+fn aborted_records_stay_aborted_when_their_deletion_is_lost_with_the_wal() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, mut producer) = start_alone("deletion-in-wal", Options::default(), &SMALL_SEGMENTS);
+    assert_eq!((producer.produce("t", "aborted"), producer.end_transaction(false)), (0, 0));
+    eventually("the marker is written", FORMATION_TIMEOUT, || {
+        end_offset(&mut producer.connection, "t", 1) == 2
+    });
+    (0..3).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    let directory = cluster.data_dir(1).join("data/t-0");
+    eventually("the records are in the files", FORMATION_TIMEOUT, || {
+        directory.join(format!("{:020}.log", 4)).exists()
+    });
+    cluster.stop(1);
+    // As if the snapshots were written after a deletion whose entry has not reached the files.
+    let paths = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
+    let snapshots: Vec<PathBuf> =
+        paths.filter(|path| path.extension().is_some_and(|one| one == "snapshot")).collect();
+    assert!(!snapshots.is_empty());
+    for path in &snapshots {
+        let bytes = fs::read(path).unwrap();
+        let mut producers = ProducerTable::decode_snapshot(&bytes, ProducerLimits::default(), 0).unwrap();
+        producers.advance_log_start(KafkaOffset(2));
+        fs::write(path, producers.encode_snapshot()).unwrap();
+    }
+    (1..4).for_each(|shard| fs::remove_dir_all(cluster.data_dir(1).join(format!("wal/{shard}"))).unwrap());
+    repair_log(&cluster, 1);
+    cluster.restart(1);
+    cluster.fill("t", 0, 1, 10);
+    let (_, has_records, aborted) = fetch(&mut cluster.connect(1), "t", 0, 0);
+    assert_eq!((has_records, aborted), (true, vec![0]));
 }
 
 #[test]
@@ -254,29 +309,20 @@ fn lose_an_abort_marker(writes_after_recovery: bool) {
         transaction_version: 2,
         sequences: HashMap::new(),
     };
-    let produce = |cluster: &mut Cluster, producer: &mut TransactionalProducer, value| {
-        cluster.wait("the record is accepted", FORMATION_TIMEOUT, |cluster| {
-            cluster.running_ids().into_iter().any(|node| {
-                producer.connection = cluster.connect(node);
-                producer.produce("t", value) == 0
-            })
-        });
-        producer.connection = cluster.connect(1);
-    };
-    produce(&mut cluster, &mut producer, "aborted");
+    produce_record(&mut cluster, &mut producer, "aborted");
     cluster.run_command("cluster move-leader t 0 3");
     cluster.stop(3);
-    assert_eq!(producer.end_transaction(false), 0);
+    end_transaction(&mut cluster, &mut producer, false);
     // A new producer starts only once the marker is written.
     (producer.producer_id, producer.epoch) = start_producer(&mut cluster);
     if !writes_after_recovery {
-        produce(&mut cluster, &mut producer, "lost");
+        produce_record(&mut cluster, &mut producer, "lost");
     }
     recover_on_node_3(&mut cluster, "t");
     if writes_after_recovery {
-        produce(&mut cluster, &mut producer, "committed");
+        produce_record(&mut cluster, &mut producer, "committed");
     }
-    assert_eq!(producer.end_transaction(true), 0);
+    end_transaction(&mut cluster, &mut producer, true);
     start_producer(&mut cluster);
     cluster.run_command("cluster move-leader t 0 3");
     let (stable_offset, _, aborted) = fetch(&mut cluster.connect(3), "t", 0, 0);
@@ -297,13 +343,13 @@ fn start_with_open_transaction(name: &str) -> (Cluster, TransactionalProducer) {
         transaction_version: 2,
         sequences: HashMap::new(),
     };
-    (0..2).for_each(|_| assert_eq!(producer.produce("t", &"x".repeat(600_000)), 0));
+    (0..2).for_each(|_| produce_record(&mut cluster, &mut producer, &"x".repeat(600_000)));
     (cluster, producer)
 }
 
 /// Commits that transaction, writes four more segments, and stops the node.
 fn commit_and_stop(cluster: &mut Cluster, producer: &mut TransactionalProducer) {
-    assert_eq!(producer.end_transaction(true), 0);
+    end_transaction(cluster, producer, true);
     start_producer(cluster);
     (0..4).for_each(|_| cluster.fill("t", 0, 1, 600_000));
     cluster.wait("the records are in the files", FORMATION_TIMEOUT, |cluster| {

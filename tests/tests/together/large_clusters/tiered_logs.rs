@@ -1,6 +1,7 @@
 //! A recovery or a repair leaves a tiered log that ends before its object list: new records never get the objects' offsets.
 
 use chronik_net::codec::ApiKey;
+use chronik_tests::store::files_below;
 use chronik_tests::topics::str_bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
@@ -106,7 +107,10 @@ fn a_log_that_waits_for_the_store_is_reported_and_skips_nothing() {
     let elsewhere = paths::scratch("tiered-unmounted-objects");
     let move_all = |from: &TempDir, to: &TempDir| {
         for entry in fs::read_dir(from.path()).unwrap().map(Result::unwrap) {
-            fs::rename(entry.path(), to.path().join(entry.file_name())).unwrap();
+            let target = to.path().join(entry.file_name());
+            // A backup of the metadata that was still due may have created that directory again.
+            _ = fs::remove_dir_all(&target);
+            fs::rename(entry.path(), target).unwrap();
         }
     };
     move_all(&bucket, &elsewhere);
@@ -194,8 +198,7 @@ fn a_node_that_is_recovered_alone_stops_listing_deleted_objects_before_it_takes_
         wait_until_remote(&mut cluster.connect(1), "t", 0);
     }
     cluster.stop(1);
-    let leader = cluster.leader("t", 0);
-    delete_records(&mut cluster.connect(leader), "t", 5);
+    delete_on_leader(&mut cluster, 5);
     cluster.wait("the first object is deleted", FORMATION_TIMEOUT, |_| {
         objects_below(bucket.path()).iter().all(|(_, key)| key.next.0 > 5)
     });
@@ -207,6 +210,57 @@ fn a_node_that_is_recovered_alone_stops_listing_deleted_objects_before_it_takes_
         list_offset(&mut cluster.connect(1), "t", 0, -2) == (0, 5)
     });
     assert_eq!(cluster.readable("t"), 5);
+}
+
+#[test]
+fn a_node_that_has_missed_the_end_of_tiering_serves_the_records_on_its_disk() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("missed-end-bucket");
+    let mut options = Options::five_nodes().kafka("log.retention.check.interval.ms", "200");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with("missed-end", options);
+    let configs = [SMALL_SEGMENTS[0], ("remote.storage.enable", "true"), ("file.delete.delay.ms", "0")];
+    cluster.create_on_nodes("t", &[&[1, 4, 5]], &configs);
+    cluster.run_command("cluster move-leader t 0 1");
+    (0..8).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    cluster.wait("all records are uploaded", FORMATION_TIMEOUT, |cluster| {
+        list_offset(&mut cluster.connect(1), "t", 0, -5) == (0, 7)
+    });
+    cluster.run_command("topic alter t --config local.retention.bytes=3500000");
+    cluster.wait("the oldest segments are deleted", FORMATION_TIMEOUT, |cluster| {
+        !segment(cluster, 1, 1).exists()
+    });
+    let directory = objects_below(bucket.path())[0].0.parent().unwrap().to_owned();
+    cluster.stop(1);
+
+    // The others delete records that node 1 still has.
+    cluster.wait_leaders("t", FORMATION_TIMEOUT);
+    cluster.run_command("topic alter t --config local.retention.bytes=1000000");
+    cluster.wait("more segments are deleted", FORMATION_TIMEOUT, |cluster| {
+        [4, 5].into_iter().any(|node| list_offset(&mut cluster.connect(node), "t", 0, -4).1 > 2)
+    });
+    cluster.run_command(
+        "topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true",
+    );
+    cluster.wait("only a start marker is left", FORMATION_TIMEOUT, |_| {
+        files_below(&directory).iter().all(|path| path.to_string_lossy().contains("/start-"))
+    });
+    [2, 3, 4, 5].into_iter().for_each(|node| cluster.kill(node));
+    let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
+    program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(1)));
+    cluster.restart(1);
+    cluster.wait("the deletion is repeated", FORMATION_TIMEOUT, |cluster| {
+        list_offset(&mut cluster.connect(1), "t", 0, -2) == (0, 2)
+    });
+    assert_eq!(cluster.readable("t"), 6);
+
+    // The new owner reads the markers again before it uploads.
+    cluster.run_command("store take-over");
+    cluster.fill("t", 0, 1, 10);
+    cluster.wait("the new record is uploaded", FORMATION_TIMEOUT, |cluster| {
+        list_offset(&mut cluster.connect(1), "t", 0, -5) == (0, 8)
+    });
+    assert_eq!(cluster.readable("t"), 7);
 }
 
 #[test]
