@@ -67,7 +67,7 @@ pub(crate) struct Client {
     /// The store's path if it is a directory, and whether it has been created.
     directory: Option<(PathBuf, OnceCell<()>)>,
     secrets: Vec<String>,
-    /// The id of the cluster on whose behalf objects are deleted.
+    /// The id of the cluster on whose behalf objects are uploaded and deleted.
     pub(crate) cluster_id: OnceLock<String>,
 }
 
@@ -101,11 +101,7 @@ impl Client {
         let is_write = matches!(request, StoreRequest::Put(..) | StoreRequest::Sweep(..));
         let result = match request {
             StoreRequest::Put(path, body) => {
-                self.create_directory().await;
-                self.upload_store
-                    .put(&self.path(&path), PutPayload::from_iter(body))
-                    .await
-                    .map(|_| StoreResponse::Done)
+                self.put(&path, PutPayload::from_iter(body)).await.map(|()| StoreResponse::Done)
             }
             StoreRequest::Get(path, range) => {
                 let data = self.store.get_range(&self.path(&path), range).await;
@@ -146,6 +142,37 @@ impl Client {
             .await
             .map_err(|error| self.to_store_error(&error, true))?;
         Ok(listing.common_prefixes.iter().map(|path| relative_name(&directory, path)).collect())
+    }
+
+    async fn put(&self, path: &str, body: PutPayload) -> Result<(), Error> {
+        // ORDER: the first check keeps objects out of a bare mount point, and the second notices an unmount during the upload.
+        self.check_mounted(path).await?;
+        self.create_directory().await;
+        self.upload_store.put(&self.path(path), body).await?;
+        self.check_mounted(path).await
+    }
+
+    /// Fails if the store is a directory that lacks the identity object of the cluster to which `path` belongs. Unlike a
+    /// bucket, a directory that is not mounted would accept the upload.
+    async fn check_mounted(&self, path: &str) -> Result<(), Error> {
+        let Some((cluster, name)) = path.split_once('/') else { return Ok(()) };
+        // A new cluster writes its claim first.
+        let precedes_identity = [layout::OWNER, layout::IDENTITY].contains(&name);
+        if self.directory.is_none()
+            || precedes_identity
+            || self.cluster_id.get().is_none_or(|id| id != cluster)
+        {
+            return Ok(());
+        }
+        match self.store.head(&self.path(&format!("{cluster}/{}", layout::IDENTITY))).await {
+            Err(Error::NotFound { .. }) => Err(Error::Generic {
+                store: "directory",
+                source:
+                    "this cluster's identity object is not in the store; check that its directory is mounted"
+                        .into(),
+            }),
+            result => result.map(drop),
+        }
     }
 
     /// Creates the store's directory for its owner only, because backups contain password verifiers.
@@ -249,4 +276,38 @@ fn without_xml(text: &str) -> String {
     let Some((before, body)) = text.split_once('<') else { return text.to_owned() };
     let code = body.split_once("Code>").and_then(|(_, rest)| rest.split_once('<'));
     format!("{before}{}", code.map_or("", |(code, _)| code))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::{Store, StoreSettings, StoreUrl};
+
+    #[test]
+    fn nothing_is_uploaded_to_a_directory_while_it_is_not_mounted() {
+        let root = tempfile::tempdir().unwrap();
+        let (path, unmounted) = (root.path().join("store"), root.path().join("unmounted"));
+        let url = StoreUrl::Directory(path.clone());
+        let settings = StoreSettings { url, endpoint: None, region: None, credentials: None, ca_file: None };
+        let store = Store::open(&settings, 1).unwrap();
+        store.set_cluster("cluster");
+        let put =
+            |name: &str| store.execute(StoreRequest::Put(format!("cluster/{name}"), vec!["data".into()]));
+        for name in [layout::OWNER, layout::IDENTITY, "topic/0/first"] {
+            put(name).unwrap();
+        }
+
+        fs::rename(&path, &unmounted).unwrap();
+        fs::create_dir(&path).unwrap();
+        for name in ["topic/0/second", "metadata/backup"] {
+            let error = put(name).unwrap_err();
+            assert!(matches!(&error, StoreError::Failed(why) if why.contains("is mounted")), "{error}");
+        }
+        assert_eq!(fs::read_dir(&path).unwrap().count(), 0);
+
+        fs::rename(&unmounted, &path).unwrap();
+        put("topic/0/second").unwrap();
+    }
 }

@@ -86,7 +86,8 @@ impl Store {
         &self.url
     }
 
-    /// Makes every later deletion fail once a restored cluster has taken this cluster over.
+    /// Makes every later deletion fail once a restored cluster has taken this cluster over, and every upload while the
+    /// store is a directory without this cluster's identity object.
     pub fn set_cluster(&self, id: &str) {
         self.shared.client.cluster_id.get_or_init(|| id.to_owned());
     }
