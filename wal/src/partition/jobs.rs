@@ -11,7 +11,8 @@ use super::cache::FileCache;
 use super::compact::{Compaction, CompactionStep, DiscardJob, FinalizeJob, ReplaceJob};
 use super::error::FilesError;
 use super::names::{
-    DELETED_FILE_SUFFIX, EPOCHS_FILE, SegmentFileKind, SegmentFiles, topic_id_in, topic_id_text,
+    DELETED_FILE_SUFFIX, EPOCHS_FILE, PartitionIdentity, SegmentFileKind, SegmentFiles, topic_id_in,
+    topic_id_text,
 };
 use super::pool::PoolJob;
 use super::preallocate::AllocateJob;
@@ -60,6 +61,7 @@ pub(super) enum Work {
         view: SegmentView,
         from: KafkaOffset,
         max_bytes: usize,
+        identity: Option<Box<PartitionIdentity>>,
     },
     Entries {
         view: SegmentView,
@@ -165,7 +167,9 @@ impl FileJob {
                     false => read,
                 }))
             }
-            Work::Verify { view, from, max_bytes } => FileDone::Read(view.verify(disk, from, max_bytes)),
+            Work::Verify { view, from, max_bytes, identity } => {
+                FileDone::Read(view.verify(disk, from, max_bytes, identity.as_deref()))
+            }
             Work::Entries { view, from, max_bytes } => FileDone::Entries(view.entries(disk, from, max_bytes)),
             Work::OffsetForTimestamp { views, timestamp, from, up_to, unwritten: (since_ms, batches) } => {
                 // Passing over a batch that cannot be searched would return a later offset.

@@ -9,7 +9,7 @@ use super::PartitionLog;
 use super::direct_read::LoadedRange;
 use super::error::FilesError;
 use super::jobs::{FileJob, Work};
-use super::names::{SWAP_SUFFIX, SegmentFileKind};
+use super::names::{METADATA_FILE, PartitionIdentity, SWAP_SUFFIX, SegmentFileKind};
 use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile};
 use super::read::{READ_BYTES_MAX, ReadBatches, SegmentView};
 use super::view::LogView;
@@ -22,20 +22,26 @@ impl PartitionLog {
     #[must_use]
     pub fn verify(&self, from: KafkaOffset, max_bytes: usize) -> Option<FileJob> {
         let view = self.segment_view(self.segment_number(from)).filter(|view| view.summary.log_bytes > 0)?;
-        Some(FileJob(Work::Verify { view, from, max_bytes: max_bytes.min(READ_BYTES_MAX) }))
+        let has_last_batch = view.summary.next_offset == self.written().next_offset;
+        let identity = has_last_batch.then(|| Box::new(self.identity.clone()));
+        Some(FileJob(Work::Verify { view, from, max_bytes: max_bytes.min(READ_BYTES_MAX), identity }))
     }
 }
 
 impl SegmentView {
+    /// At the end of the segment, also verifies the files that only a startup reads: its `.raft` file, and with
+    /// `identity`, the directory's `partition.metadata`.
     pub(super) fn verify(
         &self,
         disk: &dyn Disk,
         from: KafkaOffset,
         max_bytes: usize,
+        identity: Option<&PartitionIdentity>,
     ) -> Result<ReadBatches, FilesError> {
         let result = self.read_from_disk(disk, from, max_bytes).and_then(|read| {
-            if read.left_bytes == 0 && !self.is_active {
+            if read.left_bytes == 0 {
                 self.verify_raft_file(disk)?;
+                identity.into_iter().try_for_each(|identity| self.verify_identity(disk, identity))?;
             }
             Ok(read)
         });
@@ -77,6 +83,19 @@ impl SegmentView {
             bytes: Bytes::copy_from_slice(&buffer.as_bytes()[..count]),
         });
         self.read_at(&mut log, cursor, from..KafkaOffset(i64::MAX), max_bytes, true)
+    }
+
+    fn verify_identity(&self, disk: &dyn Disk, identity: &PartitionIdentity) -> Result<(), FilesError> {
+        let dir = &self.files.dir;
+        identity.check(disk, dir).map_err(|error| match error.is_corruption() {
+            true => FilesError::Identity {
+                dir: dir.clone(),
+                what: format!(
+                    "{METADATA_FILE} is missing or corrupt; restart this node while the other replicas are up"
+                ),
+            },
+            false => error,
+        })
     }
 
     fn verify_raft_file(&self, disk: &dyn Disk) -> Result<(), FilesError> {

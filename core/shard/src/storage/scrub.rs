@@ -230,7 +230,8 @@ impl Storage {
             // The segment was deleted or compacted meanwhile.
             Err(FilesError::Gone { .. }) => {}
             Err(error) => {
-                if !error.is_corruption() {
+                // A corrupt segment has already been reported.
+                if !error.is_corruption() || matches!(error, FilesError::Identity { .. }) {
                     tracing::warn!(%error, "cannot verify a segment");
                 }
                 let bounds = context

@@ -331,6 +331,33 @@ fn replicas_are_removed_only_after_one_that_stays_is_intact() {
 }
 
 #[test]
+fn the_only_replica_that_stays_has_every_file_that_its_next_start_needs() {
+    for (is_raft_file, is_removed) in [(true, false), (true, true), (false, false), (false, true)] {
+        let (mut cluster, group) = cluster_with_segments("0", &[]);
+        let node = cluster.wait_for_leader(group);
+        let active = segments(&cluster[node]).pop().unwrap().0;
+        let path = if is_raft_file {
+            active.with_extension("raft")
+        } else {
+            active.with_file_name("partition.metadata")
+        };
+        match is_removed {
+            true => cluster[node].disk.remove_file(&path).unwrap(),
+            false => cluster[node].disk.flip_bit(&path, 20, 0),
+        }
+        assert_eq!(scrub(&mut cluster, node, group), 1, "{path:?}");
+        super::membership::reassign(&mut cluster, &[node]);
+        for _ in 0..2 {
+            cluster.advance(30_000);
+            cluster.kill(node, true);
+            cluster.restart_process(node);
+        }
+        cluster.wait_until("the reassignment completes", |cluster| is_assigned_to(cluster, &[node]));
+        assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12), "{path:?}");
+    }
+}
+
+#[test]
 fn a_replica_that_stays_but_has_lost_its_directory_is_rebuilt_before_the_others_are_removed() {
     for node in 1..=3 {
         let (mut cluster, group) = cluster_with_segments("0", &[]);
