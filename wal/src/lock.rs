@@ -7,11 +7,15 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
 
-/// Holds the lock on a data directory until dropped.
+use crate::disk::{PinnedDirectory, PinnedPath};
+
+/// Holds the lock on a data directory until dropped. Meanwhile, the paths below it lead into the locked directory, even if
+/// a disk is mounted over it.
 #[derive(Debug)]
 pub struct DirectoryLock {
     _file: File,
     _directory: File,
+    pinned: PinnedDirectory,
 }
 
 /// Why a data directory cannot be locked.
@@ -47,13 +51,14 @@ impl DirectoryLock {
     /// If another process holds the lock, or the directory is not writable.
     pub fn acquire(directory: &Path) -> Result<Self, LockError> {
         let fail = |source| LockError::Io { directory: directory.to_path_buf(), source };
-        std::fs::create_dir_all(directory).map_err(fail)?;
+        std::fs::create_dir_all(PinnedPath::new(directory)).map_err(fail)?;
+        let pinned = PinnedDirectory::new(directory).map_err(fail)?;
         let mut file = OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
             .truncate(false)
-            .open(directory.join(".lock"))
+            .open(PinnedPath::new(&directory.join(".lock")))
             .map_err(fail)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
@@ -66,7 +71,7 @@ impl DirectoryLock {
             Err(error) => return Err(fail(error.into())),
         }
         // Some network file systems cannot lock a directory, so other errors are ignored.
-        let directory_handle = File::open(directory).map_err(fail)?;
+        let directory_handle = File::open(PinnedPath::new(directory)).map_err(fail)?;
         if rustix::fs::flock(&directory_handle, FlockOperation::NonBlockingLockExclusive)
             == Err(rustix::io::Errno::WOULDBLOCK)
         {
@@ -76,7 +81,14 @@ impl DirectoryLock {
         // lock itself is the flock, so the id need not be durable.
         file.set_len(0).map_err(fail)?;
         writeln!(file, "{}", std::process::id()).map_err(fail)?;
-        Ok(Self { _file: file, _directory: directory_handle })
+        Ok(Self { _file: file, _directory: directory_handle, pinned })
+    }
+
+    /// Returns the path of the locked directory, if that now leads to another one. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replaced_path(&self) -> Option<&Path> {
+        self.pinned.replaced_path()
     }
 }
 

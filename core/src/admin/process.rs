@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use chronik_net::rt::clock;
+use chronik_wal::disk::PinnedPath;
 
 /// Process statistics. A field is `None` if the OS does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -46,7 +47,7 @@ fn field(status: &str, name: &str) -> Option<u64> {
 
 /// Returns the total and free bytes of the file system that holds `path`. Free means available to this user.
 pub(super) fn disk_space(path: &Path) -> Option<(u64, u64)> {
-    let stats = rustix::fs::statvfs(path).ok()?;
+    let stats = rustix::fs::statvfs(&*PinnedPath::new(path)).ok()?;
     Some((stats.f_blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize))
 }
 

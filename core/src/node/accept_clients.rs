@@ -11,6 +11,7 @@
 //! Runs on the main thread. That thread keeps handling notices (signals, and the cluster id from shard 0), so
 //! a waiting node can be stopped and can learn its cluster id.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -27,6 +28,7 @@ use chronik_net::rt::mailbox::Sender;
 use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::{Disk, RetryOnEmfile};
 use chronik_wal::identity::Identity;
+use chronik_wal::lock::DirectoryLock;
 use chronik_wal::types::NodeId;
 use uuid::Uuid;
 
@@ -68,6 +70,7 @@ pub(super) struct NoticeHandler<'a> {
     pub(super) identity: Identity,
     pub(super) network: Option<&'a PeerNetwork>,
     pub(super) disk: &'a dyn Disk,
+    pub(super) locks: &'a [DirectoryLock],
     pub(super) config: &'a ServerConfig,
     pub(super) reloaders: CertificateReloaders,
     pub(super) mirrors: (&'a Mirrors, Arc<LocalShards>),
@@ -90,8 +93,18 @@ impl NoticeHandler<'_> {
         let is_registered = |snapshot: &Snapshot| {
             snapshot.brokers.get(&node).is_some_and(|broker| broker.incarnation == incarnation)
         };
-        if let Some(stop_signal) = self.wait_until(|| is_registered(&published.load()))? {
+        let locks = self.locks;
+        if let Some(stop_signal) =
+            self.wait_until(|| is_registered(&published.load()) || replaced_path(locks).is_some())?
+        {
             return Ok(Some(stop_signal));
+        }
+        if !is_registered(&published.load()) {
+            return Err(StartError::Replaced(format!(
+                "{} has become another directory since this node started, probably because its disk was mounted late. \
+                 Its data is unchanged: start the node again",
+                replaced_path(locks).unwrap_or(&self.config.data_dir).display()
+            )));
         }
         if !is_new_node {
             return Ok(None);
@@ -134,6 +147,7 @@ impl NoticeHandler<'_> {
         let (mut trimmer, mut trim_checked_at, mut certificates_checked_at) =
             (Trimmer::new(), Instant::now(), Instant::now());
         let mut sampler = Sampler::new(history, metrics, Instant::now());
+        let mut has_reported_mount = false;
         loop {
             match self.inbox.recv_timeout(SAMPLE_INTERVAL) {
                 Ok(Notice::Cluster(id)) => self.record_cluster_id(&id)?,
@@ -146,6 +160,14 @@ impl NoticeHandler<'_> {
                         continue;
                     }
                     trim_checked_at = Instant::now();
+                    if !has_reported_mount && let Some(path) = replaced_path(self.locks) {
+                        has_reported_mount = true;
+                        tracing::warn!(
+                            path = %path.display(),
+                            "this path has become another directory since the node started, as after a mount. The node keeps \
+                             using the earlier directory, and needs it at this path for its next start"
+                        );
+                    }
                     let connections = metrics.iter().map(|shard| shard.connections.get()).sum();
                     let partitions =
                         published.load().topics.values().map(|topic| topic.partitions.len() as u64).sum();
@@ -199,6 +221,11 @@ impl NoticeHandler<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the path of a locked directory over which a disk has been mounted, or from which one has been unmounted.
+pub(super) fn replaced_path(locks: &[DirectoryLock]) -> Option<&Path> {
+    locks.iter().find_map(DirectoryLock::replaced_path)
 }
 
 /// The client ports, and everything needed to serve them.

@@ -7,6 +7,7 @@
 
 use std::path::Path;
 
+use chronik_wal::disk::PinnedPath;
 use chronik_wal::shard_wal::WalConfig;
 
 /// The default disk reserve per shard. A node with fewer than `RESERVE_SHARDS_MIN` shards gets the reserve
@@ -26,7 +27,8 @@ const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
 /// Returns the size of the file system that holds `path`, or `u64::MAX` if the file system does not report a
 /// size.
 pub(super) fn file_system_bytes(path: &Path) -> u64 {
-    let size = rustix::fs::statvfs(path).map_or(0, |stats| stats.f_blocks.saturating_mul(stats.f_frsize));
+    let size = rustix::fs::statvfs(&*PinnedPath::new(path))
+        .map_or(0, |stats| stats.f_blocks.saturating_mul(stats.f_frsize));
     if size == 0 { u64::MAX } else { size }
 }
 

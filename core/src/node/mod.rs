@@ -34,6 +34,7 @@ pub mod version;
 mod wal_dir;
 mod watchdog;
 
+use std::mem::ManuallyDrop;
 use std::sync::{Arc, mpsc};
 
 use chronik_core_mirror::local::LocalShards;
@@ -43,7 +44,7 @@ use chronik_net::peer::listener::serve_port;
 use chronik_net::rt::executor::ShardsError;
 use chronik_net::rt::signal;
 
-use self::accept_clients::{ClientPorts, NoticeHandler};
+use self::accept_clients::{ClientPorts, NoticeHandler, replaced_path};
 use self::mailbox::{NodeMailboxes, ShardMailbox};
 use self::shards::{RunningShards, SharedState};
 use self::start::{OpenedNode, StartError};
@@ -65,6 +66,8 @@ pub fn run(config: &ServerConfig) -> Result<(), StartError> {
 }
 
 fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError> {
+    // Helper threads may outlive this function, and must not reach a disk that has been mounted meanwhile.
+    let locks = ManuallyDrop::new(std::mem::take(&mut opened.locks));
     let (notice_sender, inbox) = mpsc::channel();
     let shared = SharedState::new(opened.snapshot.clone());
     let shards = RunningShards::start(config, &mut opened, &shared, &notice_sender)?;
@@ -87,9 +90,8 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
     let addresses: Vec<_> =
         view.listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let client_ports = client_ports(&mut opened, &shared, &shards, view.acceptor.clone());
-    let OpenedNode {
-        admin, console, registry, registry_port, local_admin_sockets, locks, disk, metrics, ..
-    } = opened;
+    let OpenedNode { admin, console, registry, registry_port, local_admin_sockets, disk, metrics, .. } =
+        opened;
     admin.set_running(view);
     let senders =
         shards.mailboxes.iter().map(|mailbox| Box::new(ShardMailbox(mailbox.clone())) as _).collect();
@@ -100,6 +102,7 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
         identity: opened.identity,
         network: network.as_deref(),
         disk: &*disk,
+        locks: &locks,
         config,
         reloaders: opened.reloaders,
         mirrors: (&shared.mirrors, local),
@@ -148,7 +151,9 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
     // process has exited.
     drop(peer_acceptor);
     drop((local_admin_sockets, admin));
-    drop(locks);
+    if replaced_path(&locks).is_none() {
+        drop(ManuallyDrop::into_inner(locks));
+    }
     tracing::info!("stopped");
     stop_signal.map(|_| ())
 }

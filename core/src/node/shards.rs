@@ -12,7 +12,7 @@ use chronik_core_web::activity::History;
 use chronik_net::acceptor::Accepted;
 use chronik_net::rt::executor::{Shards, ShardsConfig, run_shards};
 use chronik_net::rt::mailbox::{Full, Sender, Unbound, mailbox};
-use chronik_wal::disk::Disk;
+use chronik_wal::disk::{Disk, PinnedPath};
 use chronik_wal::write_cache::remove_cache;
 
 use super::shard_task::ShardTask;
@@ -79,7 +79,8 @@ impl RunningShards {
         let starts = std::mem::take(&mut opened.shards);
         let shard_count = starts.len();
         let wal_directories: Vec<_> = starts.iter().map(|start| start.seed.wal.directory.clone()).collect();
-        let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
+        let uses_dsync =
+            wal_directories.first().is_some_and(|directory| dsync::is_faster(&PinnedPath::new(directory)));
         let shards_left = || Arc::new(AtomicUsize::new(shard_count));
         let shutdown_progress =
             ShutdownProgress { leading: shards_left(), serving: shards_left(), running: shards_left() };

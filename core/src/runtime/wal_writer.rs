@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chronik_net::rt::disk::{DirectFile, NotDurable, PendingIo};
 use chronik_net::rt::executor::{sleep, spawn, yield_now};
 use chronik_wal::direct_write::{DirectWrite, DirectWriteFile};
-use chronik_wal::disk::{AlignedBuffer, WalDevice, check_still_linked};
+use chronik_wal::disk::{AlignedBuffer, PinnedPath, WalDevice, check_still_linked};
 use chronik_wal::shard_wal::{OPENING, WRITE, WalError, WalWrite, copy_in_steps};
 use chronik_wal::types::WalWriteNumber;
 
@@ -158,7 +158,7 @@ impl WalWriter {
             _ => {
                 // Close the previous segment first, in case its file descriptor is the last one available.
                 self.current_segment = None;
-                let file = DirectFile::open(path).await?;
+                let file = DirectFile::open(&PinnedPath::new(path)).await?;
                 self.current_segment = Some((slot, file.clone()));
                 Ok(file)
             }
@@ -172,7 +172,7 @@ impl WalWriter {
             open.is_used = true;
             return Ok(open.direct.clone());
         }
-        let direct = DirectFile::open(&file.path).await?;
+        let direct = DirectFile::open(&PinnedPath::new(&file.path)).await?;
         let mut open_files = self.direct_files.borrow_mut();
         if open_files.is_empty() {
             spawn(close_when_unused(self.direct_files.clone()));

@@ -24,7 +24,7 @@ impl FileId {
 
     /// Returns the file that has this name now, if any.
     pub(crate) fn of_path(path: &Path) -> io::Result<Option<Self>> {
-        match path.metadata() {
+        match super::PinnedPath::new(path).metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             metadata => Ok(Some(Self::of(&metadata?))),
         }

@@ -23,6 +23,7 @@ mod file_id;
 mod guarded_mapping;
 mod origins;
 pub mod os;
+mod pinned;
 mod retry_on_emfile;
 pub mod sim;
 mod sim_file;
@@ -35,6 +36,9 @@ pub(crate) use file_id::file_replaced_error;
 pub use file_id::{FileId, check_still_linked};
 pub use origins::backing_file_of;
 pub use os::OsDisk;
+pub(crate) use pinned::PinnedDirectory;
+#[doc(hidden)]
+pub use pinned::PinnedPath;
 pub use retry_on_emfile::{RetryOnEmfile, is_out_of_descriptors};
 pub use sim::SimDisk;
 

@@ -1,4 +1,5 @@
-//! [`Disk`] implemented on the operating system's file system. Stateless; any thread may use it.
+//! [`Disk`] implemented on the operating system's file system. Any thread may use it. Every path goes through
+//! [`PinnedPath`].
 //!
 //! A write that bypasses the page cache uses O_DIRECT for its whole blocks, from a reused buffer, and
 //! buffered writes for the bytes before and after them. Each block is written by only one of the two methods.
@@ -35,7 +36,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::aligned::BLOCK_BYTES;
 use super::origins::Registration;
 use super::yielding::yield_core;
-use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping, direct};
+use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, PinnedPath, WritableMapping, direct};
 
 /// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux).
 const SLICES_PER_WRITE_MAX: usize = 1024;
@@ -67,16 +68,18 @@ impl Disk for OsDisk {
             }
         }
         let writable = !matches!(mode, OpenMode::Read);
-        Ok(Arc::new(OsFile { file: Arc::new(options.open(path)?), writable, direct: OnceLock::new() }))
+        let file = Arc::new(options.open(PinnedPath::new(path))?);
+        Ok(Arc::new(OsFile { file, writable, direct: OnceLock::new() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        fs::create_dir_all(PinnedPath::new(path))
     }
 
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         let mut entries = Vec::new();
-        for entry in fs::read_dir(path)? {
+        let path = PinnedPath::new(path);
+        for entry in fs::read_dir(&path)? {
             let entry = entry?;
             entries.push(DirEntry {
                 name: entry.file_name().to_string_lossy().into_owned(),
@@ -88,31 +91,31 @@ impl Disk for OsDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        fs::rename(PinnedPath::new(from), PinnedPath::new(to))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        fs::remove_file(PinnedPath::new(path))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::remove_dir_all(path)
+        fs::remove_dir_all(PinnedPath::new(path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        File::open(PinnedPath::new(path))?.sync_all()
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        path.try_exists()
+        PinnedPath::new(path).try_exists()
     }
 
     fn file_len(&self, path: &Path) -> io::Result<u64> {
-        Ok(fs::metadata(path)?.len())
+        Ok(fs::metadata(PinnedPath::new(path))?.len())
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(path)?;
+        let stat = rustix::fs::statvfs(&*PinnedPath::new(path))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }

@@ -35,7 +35,7 @@ use std::rc::Rc;
 use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
 
-use super::{WalDevice, check_still_linked};
+use super::{PinnedPath, WalDevice, check_still_linked};
 use crate::direct_write::DirectWrite;
 use crate::frame::BLOCK;
 use crate::shard_wal::{OPENING, WRITE, WalError, WalWrite, copy_in_steps};
@@ -70,8 +70,7 @@ impl<P: AsyncFn()> UringWalWriter<P> {
         if let Some((_, file)) = self.current_slot.take() {
             file.close().await?;
         }
-        let file =
-            OpenOptions::new().read(true).write(true).dma_open(&wal_write.path).await.map_err(os_error_of)?;
+        let file = open_for_writing(&wal_write.path).await?;
         if !(BLOCK as u64).is_multiple_of(file.alignment()) {
             let reason = format!(
                 "the file system requires O_DIRECT writes to be aligned to {} bytes",
@@ -119,6 +118,10 @@ impl<P: AsyncFn()> WalDevice for UringWalWriter<P> {
     }
 }
 
+async fn open_for_writing(path: &Path) -> io::Result<DmaFile> {
+    OpenOptions::new().read(true).write(true).dma_open(PinnedPath::new(path)).await.map_err(os_error_of)
+}
+
 /// Performs the direct writes that belong to a WAL write, and returns the partition files that must be
 /// synced.
 async fn write_directly<'a>(
@@ -129,8 +132,7 @@ async fn write_directly<'a>(
     for write in writes {
         let path = &*write.file.path;
         if files.iter().all(|(open_path, _)| *open_path != path) {
-            let file = OpenOptions::new().read(true).write(true).dma_open(path).await.map_err(os_error_of);
-            files.push((path, file.map_err(WalError::io(OPENING, path))?));
+            files.push((path, open_for_writing(path).await.map_err(WalError::io(OPENING, path))?));
         }
         let (_, file) = files.iter().find(|(open_path, _)| *open_path == path).expect("it is open");
         let mut buffer = file.alloc_dma_buffer(write.data.len());

@@ -5,6 +5,7 @@ use chronik_core_balancer::{NodeReport, Request as BalancerRequest};
 use chronik_net::codec::ErrorCode;
 use chronik_net::codec::messages::DescribeLogDirsResponse;
 use chronik_security::acl::Operation;
+use chronik_wal::disk::PinnedPath;
 
 use crate::handlers::context::HandlerContext;
 use crate::security::access::Access;
@@ -16,7 +17,8 @@ pub(crate) async fn load_report(context: &HandlerContext) -> Result<Vec<Bytes>, 
         let Some(Reply::Load(report)) = reply.await else { return Err("a shard does not respond") };
         shards.push(report);
     }
-    let stat = rustix::fs::statvfs(&context.data_dir).map_err(|_| "its disk cannot be measured")?;
+    let stat = rustix::fs::statvfs(&*PinnedPath::new(&context.data_dir))
+        .map_err(|_| "its disk cannot be measured")?;
     // As in `df`, the blocks that the file system reserves are neither used nor free.
     let disk = [stat.f_blocks.saturating_sub(stat.f_bfree) + stat.f_bavail, stat.f_bavail]
         .map(|blocks| blocks.saturating_mul(stat.f_frsize));

@@ -18,6 +18,7 @@ use chronik_net::codec::messages::{
     TopicName,
 };
 use chronik_net::codec::{ErrorCode, Response, StrBytes, tags};
+use chronik_wal::disk::PinnedPath;
 
 use crate::handlers::context::HandlerContext;
 use crate::metadata::snapshot::Snapshot;
@@ -164,7 +165,7 @@ fn check_local_replica(snapshot: &Snapshot, topic: &str, partition: i32) -> Erro
 
 /// Returns the total and free bytes of the data directory's file system, or −1 if they are unavailable.
 fn total_and_usable_bytes(context: &HandlerContext) -> (i64, i64) {
-    let Ok(stat) = rustix::fs::statvfs(&context.data_dir) else { return (-1, -1) };
+    let Ok(stat) = rustix::fs::statvfs(&*PinnedPath::new(&context.data_dir)) else { return (-1, -1) };
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
     (bytes(stat.f_blocks), bytes(stat.f_bavail))
 }

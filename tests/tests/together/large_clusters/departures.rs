@@ -1,7 +1,6 @@
 //! A node that was removed, replaced or cannot register stands in no client's way, and stops no other node.
 
 use chronik_net::codec::ApiKey;
-use chronik_tests::process::eventually;
 use chronik_wal::disk::OsDisk;
 use chronik_wal::identity::Identity;
 use chronik_wal::types::NodeId;

@@ -8,10 +8,10 @@ mod recoveries;
 mod repairs;
 mod tiered_logs;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -19,8 +19,11 @@ use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::groups::{SHARE_RESET_EARLIEST, ShareTestMember, init_share_group};
+use chronik_tests::process::eventually;
 use chronik_tests::records::batch;
-use chronik_tests::store::{TIERED_TOPIC_CONFIGS, list_offset, objects_below, wait_until_remote};
+use chronik_tests::store::{
+    TIERED_TOPIC_CONFIGS, files_below, list_offset, objects_below, wait_until_remote,
+};
 use chronik_tests::topics::{alter_group, delete_records, try_delete_records};
 use chronik_tests::transactions::{TransactionalProducer, fetch, find_coordinator};
 use chronik_tests::{http, lock, paths, program};
@@ -251,12 +254,26 @@ fn nodes_that_start_before_their_disks_are_mounted_wait_for_them() {
                 && cluster.log(node).contains("mount the disk")
         });
     }
-    for node in [4, 5] {
-        cluster.stop(node);
-        cluster.wipe(node);
-        fs::rename(unmounted(&cluster, node), cluster.data_dir(node)).unwrap();
-        cluster.spawn(node);
-    }
+    cluster.stop(5);
+    cluster.wipe(5);
+    fs::rename(unmounted(&cluster, 5), cluster.data_dir(5)).unwrap();
+    cluster.spawn(5);
+    // This disk appears while its node runs. A mount would hide the empty directory in the same way.
+    let contents = |directory: &Path| {
+        let files = files_below(directory).into_iter();
+        BTreeMap::from_iter(files.map(|path| {
+            let modified = path.metadata().unwrap().modified().unwrap();
+            (path.strip_prefix(directory).unwrap().to_owned(), modified)
+        }))
+    };
+    let before = contents(&unmounted(&cluster, 4));
+    fs::rename(cluster.data_dir(4), cluster.directory().join("hidden")).unwrap();
+    fs::rename(unmounted(&cluster, 4), cluster.data_dir(4)).unwrap();
+    eventually("the node exits", FORMATION_TIMEOUT, || cluster.has_exited(4));
+    cluster.allow_in_log("its disk was mounted late");
+    assert!(cluster.log(4).contains("its disk was mounted late"));
+    assert_eq!(contents(&cluster.data_dir(4)), before);
+    cluster.spawn(4);
     cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!((cluster.readable("t"), cluster.readable("cache")), (30, 10));
 }

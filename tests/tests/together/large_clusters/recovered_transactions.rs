@@ -1,7 +1,6 @@
 //! Transactions meet recovered or repaired coordinators, and partitions that have lost their markers.
 
 use chronik_net::codec::ApiKey;
-use chronik_tests::process::eventually;
 use chronik_tests::topics::str_bytes;
 use chronik_tests::transactions::end_offset;
 use chronik_wal::producer_state::{ProducerLimits, ProducerTable};

@@ -1,7 +1,6 @@
 //! `cluster recover-partitions` meets corrupt copies, paused nodes, a second loss and tiered storage.
 
 use chronik_net::codec::ApiKey;
-use chronik_tests::process::eventually;
 use chronik_tests::records::batch;
 use chronik_tests::topics::str_bytes;
 use chronik_tests::wire::produce_request;

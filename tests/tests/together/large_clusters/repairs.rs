@@ -1,7 +1,5 @@
 //! Replicas that `log repair` has shortened are refilled, and nothing takes their missing records for deleted.
 
-use chronik_tests::process::eventually;
-
 use super::*;
 
 /// Starts a cluster in which `log repair` has cost nodes 1 and 2 the first record, and node 3, which has it, is down.

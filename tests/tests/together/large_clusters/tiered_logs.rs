@@ -1,7 +1,6 @@
 //! A recovery or a repair leaves a tiered log that ends before its object list: new records never get the objects' offsets.
 
 use chronik_net::codec::ApiKey;
-use chronik_tests::store::files_below;
 use chronik_tests::topics::str_bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
