@@ -37,6 +37,7 @@ use super::replication::{LogStarts, replaced_replicas};
 use super::shutdown::Stopping;
 use super::storage::lost_files::LostFiles;
 use super::storage::repair::kept_copy::RetainedReplicaChecks;
+use super::storage::repair::leaving_copy::LeavingReplicaChecks;
 use crate::Now;
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
@@ -80,6 +81,7 @@ pub(crate) struct ShardContext {
     /// The partitions whose Raft groups belong to this shard, whether or not this node has a replica.
     pub(super) partition_keys: BTreeMap<RaftGroupId, PartitionKey>,
     pub(super) retained_replica_checks: RetainedReplicaChecks,
+    pub(super) leaving_replica_checks: LeavingReplicaChecks,
     /// Until when (monotonic ms) a partition's learner is not throttled, because its only voter needs it for a repair.
     pub(super) repairing_learners: BTreeMap<RaftGroupId, u64>,
     pub(super) log_starts: LogStarts,

@@ -191,6 +191,7 @@ impl Shard {
             self.context.apply_assignment(group, partition.replicas.to_vec());
             // What was verified for an earlier assignment says nothing about the removals of this one.
             self.context.retained_replica_checks.forget(group);
+            self.context.leaving_replica_checks.forget(group);
             self.replication.drive_membership(&mut self.context, group);
             self.replication.recheck_preferred_leader(&self.context, group);
             return self.replication.refresh_isr(&mut self.context, group);

@@ -223,6 +223,7 @@ impl Shard {
             contested_nodes: BTreeMap::new(),
             partition_keys,
             retained_replica_checks: Default::default(),
+            leaving_replica_checks: Default::default(),
             repairing_learners: Default::default(),
             log_starts: Default::default(),
             snapshot,

@@ -138,6 +138,7 @@ impl Replication {
             self.membership.reported_ms.remove(&group);
             self.membership.barriers.remove(&group);
             context.retained_replica_checks.forget(group);
+            context.leaving_replica_checks.forget(group);
             return;
         }
         self.membership.groups.insert(group);
@@ -360,6 +361,13 @@ impl Replication {
             && !context.verify_retained_replica(group, retained)
         {
             round.made_progress = true;
+            return;
+        }
+        if let Step::Change(MemberChange::Remove(peer)) = step
+            && is_reassigning
+            && removes_voter
+            && !context.may_remove_tiered_replica(group, peer)
+        {
             return;
         }
         match step {

@@ -263,6 +263,42 @@ fn a_node_that_has_missed_the_end_of_tiering_serves_the_records_on_its_disk() {
 }
 
 #[test]
+fn a_replica_that_cannot_find_its_objects_is_not_drained() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("unshared-bucket");
+    let (bucket, unmounted) = (directory.path().join("bucket"), directory.path().join("unmounted"));
+    let store = |path: &Path| format!("[store]\nurl = {path:?}\nupload_interval_ms = 300\n");
+    let mut cluster =
+        Cluster::prepare("unshared", Options::five_nodes().kafka("log.retention.check.interval.ms", "200"));
+    (1..=5).for_each(|node| cluster.set_extra_config(node, &store(&bucket)));
+    cluster.start_all();
+    let configs = [SMALL_SEGMENTS[0], ("remote.storage.enable", "true"), ("file.delete.delay.ms", "0")];
+    cluster.create_on_nodes("t", &[&[3, 4, 5]], &configs);
+    (0..4).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    cluster.wait("all records are uploaded", FORMATION_TIMEOUT, |cluster| {
+        list_offset(&mut cluster.connect(3), "t", 0, -5) == (0, 3) && segment(cluster, 5, 1).exists()
+    });
+    cluster.stop(5);
+    cluster.set_extra_config(5, &store(&unmounted));
+    cluster.restart(5);
+    cluster.wait_in_sync("t", FORMATION_TIMEOUT);
+    cluster.run_command("topic alter t --config local.retention.bytes=1000000");
+    cluster.wait("the others have deleted segments", FORMATION_TIMEOUT, |cluster| {
+        [3, 4].into_iter().all(|node| !segment(cluster, node, 0).exists())
+    });
+
+    cluster.wait("the leader says why the drain waits", FORMATION_TIMEOUT, |cluster| {
+        let (code, output) = cluster.try_command("cluster drain 5 --timeout 2");
+        assert_eq!(code, Some(1), "{output}");
+        (1..=4).any(|node| cluster.log(node).contains("it cannot find in the object store"))
+    });
+    assert!(segment(&cluster, 5, 0).exists());
+    std::os::unix::fs::symlink(&bucket, &unmounted).unwrap();
+    cluster.wait("the replica has left", FORMATION_TIMEOUT, |cluster| !cluster.replicas("t", 0).contains(&5));
+    assert_eq!(cluster.readable("t"), 4);
+}
+
+#[test]
 fn a_log_continues_without_an_object_that_is_missing() {
     let _machine = lock::machine_shared();
     let (mut cluster, bucket) = start_tiered("tiered-missing");

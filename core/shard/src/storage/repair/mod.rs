@@ -12,6 +12,7 @@
 //! - A source has compacted at least as far as the segment was, so no removed value returns (rule 28).
 
 pub(crate) mod kept_copy;
+pub(crate) mod leaving_copy;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -350,6 +351,8 @@ impl Storage {
             }
             Some(RepairMessage::Verify { from }) => self.verify_for_leader(context, node, group, from),
             Some(RepairMessage::Verified { from, next }) => context.on_part_verified(group, node, from, next),
+            Some(RepairMessage::FindObjects) => context.report_found_objects(node, group),
+            Some(RepairMessage::ObjectsFound { below }) => context.on_objects_found(node, group, below),
             Some(RepairMessage::Declined { id }) => {
                 let chunk = self.repairs.take_for_response(group, id, node);
                 if let Some(segment) = chunk.and_then(|chunk| self.repairs.segments.get_mut(&chunk.key)) {

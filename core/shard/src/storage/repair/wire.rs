@@ -1,5 +1,5 @@
 //! The messages with which a replica gets the batches of a corrupt segment from another replica, and with which a
-//! leader has a replica verified. Pure.
+//! leader has a replica verified or queries one that is leaving. Pure.
 //!
 //! ```text
 //! request    0 | id u64 | first index u64 | compacted offset i64                           (little-endian)
@@ -8,6 +8,8 @@
 //! corrupt    3 | 0 u64
 //! verify     4 | first offset i64
 //! verified   5 | first offset i64 | next offset i64
+//! find       7 | 0 u64
+//! found      8 | offset i64
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
@@ -30,6 +32,10 @@ pub(super) enum RepairMessage {
     Verify { from: KafkaOffset },
     /// The sender's batches from `from` up to `next` are intact. The range is empty if it could verify none.
     Verified { from: KafkaOffset, next: KafkaOffset },
+    /// The receiver reports which objects of its tiered partition it has found.
+    FindObjects,
+    /// The sender keeps no segment below this offset for lack of its object.
+    ObjectsFound { below: KafkaOffset },
 }
 
 impl RepairMessage {
@@ -58,6 +64,14 @@ impl RepairMessage {
                 body.put_u8(5);
                 body.put_i64_le(from.0);
                 body.put_i64_le(next.0);
+            }
+            Self::FindObjects => {
+                body.put_u8(7);
+                body.put_u64_le(0);
+            }
+            Self::ObjectsFound { below } => {
+                body.put_u8(8);
+                body.put_i64_le(below.0);
             }
             Self::Response { id, batches } => {
                 body.put_u8(1);
@@ -93,6 +107,8 @@ impl RepairMessage {
                 from: KafkaOffset(from.cast_signed()),
                 next: KafkaOffset(body.try_get_i64_le().ok()?),
             }),
+            (7, _) => Some(Self::FindObjects),
+            (8, below) => Some(Self::ObjectsFound { below: KafkaOffset(below.cast_signed()) }),
             _ => None,
         }
     }
@@ -108,6 +124,8 @@ mod tests {
             RepairMessage::Corrupt,
             RepairMessage::Verify { from: KafkaOffset(6) },
             RepairMessage::Verified { from: KafkaOffset(6), next: KafkaOffset(7) },
+            RepairMessage::FindObjects,
+            RepairMessage::ObjectsFound { below: KafkaOffset(8) },
             RepairMessage::Declined { id: 5 },
             RepairMessage::Request { id: 1, from: RaftIndex(2), compacted_to: KafkaOffset(3) },
             RepairMessage::Response { id: 4, batches: vec!["one".into(), Bytes::new(), "two".into()] },
