@@ -1,5 +1,7 @@
 //! Collects the health conditions of a node (core/docs/health.md): those of its shards, and those of the parts that
-//! run outside the shards. Pure; used by the admin endpoint and by the report for consoles and commands.
+//! run outside the shards. Does no I/O; used by the admin endpoint and by the report for consoles and commands.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use chronik_core_health::{Conditions, Kind};
 use chronik_core_mirror::status::NodeStatus;
@@ -9,6 +11,10 @@ use crate::metadata::mirror::Phase;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::TieringStats;
 use crate::shard::report::Totals;
+
+/// Whether the path of `data_dir` or `wal_dir` no longer leads to the directory that this process uses. The main thread
+/// writes it.
+pub(crate) static IS_DIRECTORY_HIDDEN: AtomicBool = AtomicBool::new(false);
 
 /// What a node knows about itself.
 pub(crate) struct NodeState<'a> {
@@ -33,6 +39,12 @@ impl NodeState<'_> {
         }
         if self.has_stale_acls {
             found.add(Kind::AclsStale, node, STALE_ACLS);
+        }
+        if IS_DIRECTORY_HIDDEN.load(Ordering::Relaxed) {
+            let cause = format!(
+                "node {node} would not find its data after a restart, because a mount or a move has hidden its directory"
+            );
+            found.add(Kind::DirectoryHidden, node, &cause);
         }
         let (topics, sources) = (&self.mirrors.topics, &self.mirrors.sources);
         let failed = topics.values().filter(|topic| topic.mirror.phase == Phase::Failed).count();

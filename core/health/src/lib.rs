@@ -92,6 +92,8 @@ kinds! {
     UnderReplicated "under_replicated" Degraded "start the missing nodes, or wait until their replicas have caught up",
     #[doc(hidden)]
     ReplicasDiffer "replicas_differ" Degraded "start the nodes that have the replicas, and wait for the refill; if one is permanently lost, run `cluster recover-partitions --dead-nodes`",
+    #[doc(hidden)]
+    DirectoryHidden "directory_hidden" Degraded "restart no other node; stop this one and put the hidden directory at its path, or replace the node",
     SegmentCorrupt "segment_corrupt" Degraded "wait for the repair, and check the disk",
     MirrorStalled "mirror_stalled" Degraded "check the source cluster and the connection to it",
     StoreProblem "store_problem" Warning "run `store check`",

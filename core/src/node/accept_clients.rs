@@ -13,6 +13,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -34,6 +35,7 @@ use uuid::Uuid;
 
 use super::heap::Trimmer;
 use super::start::StartError;
+use crate::conditions::IS_DIRECTORY_HIDDEN;
 use crate::config::server::ServerConfig;
 use crate::config::server::mirrors::parse_mirror_sources;
 use crate::metadata::freshness::Freshness;
@@ -147,7 +149,6 @@ impl NoticeHandler<'_> {
         let (mut trimmer, mut trim_checked_at, mut certificates_checked_at) =
             (Trimmer::new(), Instant::now(), Instant::now());
         let mut sampler = Sampler::new(history, metrics, Instant::now());
-        let mut has_reported_mount = false;
         loop {
             match self.inbox.recv_timeout(SAMPLE_INTERVAL) {
                 Ok(Notice::Cluster(id)) => self.record_cluster_id(&id)?,
@@ -156,18 +157,11 @@ impl NoticeHandler<'_> {
                 Err(RecvTimeoutError::Timeout) => {
                     sampler.sample(Instant::now());
                     start_needed_threads();
+                    report_hidden_directory(self.locks);
                     if trim_checked_at.elapsed() < TRIM_CHECK_INTERVAL {
                         continue;
                     }
                     trim_checked_at = Instant::now();
-                    if !has_reported_mount && let Some(path) = replaced_path(self.locks) {
-                        has_reported_mount = true;
-                        tracing::warn!(
-                            path = %path.display(),
-                            "this path has become another directory since the node started, as after a mount. The node keeps \
-                             using the earlier directory, and needs it at this path for its next start"
-                        );
-                    }
                     let connections = metrics.iter().map(|shard| shard.connections.get()).sum();
                     let partitions =
                         published.load().topics.values().map(|topic| topic.partitions.len() as u64).sum();
@@ -226,6 +220,18 @@ impl NoticeHandler<'_> {
 /// Returns the path of a locked directory over which a disk has been mounted, or from which one has been unmounted.
 pub(super) fn replaced_path(locks: &[DirectoryLock]) -> Option<&Path> {
     locks.iter().find_map(DirectoryLock::replaced_path)
+}
+
+fn report_hidden_directory(locks: &[DirectoryLock]) {
+    let path = replaced_path(locks);
+    let was_hidden = IS_DIRECTORY_HIDDEN.swap(path.is_some(), Ordering::Relaxed);
+    if let Some(path) = path.filter(|_| !was_hidden) {
+        tracing::warn!(
+            path = %path.display(),
+            "this path has become another directory since the node started, as after a mount. The node keeps using the \
+             earlier directory, and would not find it after a restart"
+        );
+    }
 }
 
 /// The client ports, and everything needed to serve them.

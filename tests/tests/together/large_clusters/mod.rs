@@ -276,4 +276,14 @@ fn nodes_that_start_before_their_disks_are_mounted_wait_for_them() {
     cluster.spawn(4);
     cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!((cluster.readable("t"), cluster.readable("cache")), (30, 10));
+
+    // A node that has joined stays in its directory, but is not healthy.
+    fs::rename(cluster.data_dir(4), unmounted(&cluster, 4)).unwrap();
+    fs::create_dir(cluster.data_dir(4)).unwrap();
+    wait_for_problem(&mut cluster, "node 4 would not find its data after a restart");
+    cluster.fill("cache", 0, 2, 600_000);
+    assert_eq!(cluster.readable("cache"), 12);
+    // This fails unless the directory is still empty.
+    fs::rename(unmounted(&cluster, 4), cluster.data_dir(4)).unwrap();
+    cluster.wait_healthy(FORMATION_TIMEOUT);
 }
