@@ -70,7 +70,7 @@ fn one_node_keeps_records_as_large_as_a_request() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn three_nodes_keep_records_as_large_as_a_request() {
-    let _machine = lock::machine_shared();
+    let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start("large-replicated");
     create_replicated(&mut cluster.connect(1), TOPIC, 1, &TOPIC_CONFIGS);
     let leader = cluster.leader(TOPIC, 0);

@@ -14,7 +14,7 @@ const BATCHES: i32 = 100;
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_replicated_batch_needs_no_message_between_shards() {
-    let _machine = lock::machine_shared();
+    let _machine = lock::machine_exclusive();
     let mut options = Options::default().shards(&[8, 8, 8]).without_leader_rebalance();
     // The connections stay with the first leaders, and 24 shards on a busy machine can miss the default timeout.
     options.settings.push("election_timeout_ms = 2000".to_owned());
