@@ -94,6 +94,8 @@ kinds! {
     ReplicasDiffer "replicas_differ" Degraded "start the nodes that have the replicas, and wait for the refill; if one is permanently lost, run `cluster recover-partitions --dead-nodes`",
     #[doc(hidden)]
     DirectoryHidden "directory_hidden" Degraded "restart no other node; stop this one and put the hidden directory at its path, or replace the node",
+    #[doc(hidden)]
+    StoreMissing "store_missing" Degraded "mount the store's directory, or give the node the store.url of the others; then run `store check`",
     SegmentCorrupt "segment_corrupt" Degraded "wait for the repair, and check the disk",
     MirrorStalled "mirror_stalled" Degraded "check the source cluster and the connection to it",
     StoreProblem "store_problem" Warning "run `store check`",

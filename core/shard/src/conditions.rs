@@ -3,6 +3,7 @@
 //! Invariant: an election, a leadership transfer or the creation of a topic is not a condition.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use chronik_core_health::{Conditions, Kind};
 use chronik_raft::leadership::Leadership;
@@ -55,6 +56,7 @@ impl Shard {
                 (&identity.topic, identity.partition),
             );
         }
+        let lacks_store = context.remote.budgets.lacks_identity.load(Ordering::Relaxed);
         let mut add = |kind, group, cause| {
             if let Some(Partition { name, .. }) = context.partitions.get(&group) {
                 conditions.add_partition(kind, context.node.0, cause, (&name.topic, name.index));
@@ -72,6 +74,13 @@ impl Shard {
                 add(Kind::ReplicaCorrupt, group, "replicas on this node have lost files");
             } else if self.is_leaderless(partition) && is_assigned && !is_reported_by_shard_0() {
                 add(Kind::PartitionsOffline, group, "replicas on this node have no leader");
+            }
+            if lacks_store && partition.depends_on_store() && partition.local_start() > partition.log_start {
+                add(
+                    Kind::StoreMissing,
+                    group,
+                    "replicas on this node have records only in the object store, and its store lacks the cluster's identity object",
+                );
             }
             // A replica that is catching up has yet to get the entry that explains its log start.
             let is_in_sync =

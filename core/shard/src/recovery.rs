@@ -214,6 +214,12 @@ impl Shard {
                 let sender = (group, Replica { node: from, peer });
                 self.replication.on_offsets(&mut self.context, sender, (start, end), is_request)
             }
+            ReplicaMessage::FindObject { path } => {
+                self.tiering.find_object_for_peer(&mut self.context, from, group, path)
+            }
+            ReplicaMessage::ObjectStatus { path, is_found } => {
+                self.tiering.on_object_status(&mut self.context, group, &path, is_found)
+            }
         }
     }
 

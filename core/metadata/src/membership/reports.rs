@@ -90,6 +90,18 @@ pub enum ReplicaMessage {
         /// Whether the receiver should send its own offsets.
         is_request: bool,
     },
+    /// The leader of a tiered partition requests that the receiver, which needs no replica, looks for an object in its store.
+    FindObject {
+        /// The object's path.
+        path: String,
+    },
+    /// The response.
+    ObjectStatus {
+        /// The path from the request.
+        path: String,
+        /// Whether the sender's store has the object.
+        is_found: bool,
+    },
 }
 
 impl ReplicaMessage {

@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use chronik_core_config::throttled::ThrottledReplicas;
 use chronik_core_metadata::snapshot::PartitionView;
@@ -56,6 +56,8 @@ pub struct Budgets {
     pub(crate) store_generation: AtomicU64,
     /// The newest generation of the store that the node's metadata records. Written by shard 0.
     pub(crate) recorded_generation: AtomicU64,
+    /// Whether the latest check of any shard has missed the identity object in the store.
+    pub(crate) lacks_identity: AtomicBool,
 }
 
 /// The leader's state for a throttled member.

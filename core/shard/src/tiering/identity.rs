@@ -229,9 +229,13 @@ impl OwnershipCheck {
             }
             (Step::HeadTakeOver, Ok(_)) => self.reject(context, TAKEN_OVER, CLAIM_INTERVAL_MS),
             (Step::HeadIdentity, Err(StoreError::NotFound)) => {
+                context.remote.budgets.lacks_identity.store(true, Ordering::Relaxed);
                 self.reject(context, NO_IDENTITY_REASON, RETRY_MS)
             }
-            (Step::HeadIdentity, Ok(_)) => self.send(context, Step::ReadClaim),
+            (Step::HeadIdentity, Ok(_)) => {
+                context.remote.budgets.lacks_identity.store(false, Ordering::Relaxed);
+                self.send(context, Step::ReadClaim);
+            }
             (Step::ReadClaim, Err(StoreError::NotFound)) => self.on_claim_read(context, None),
             (Step::ReadClaim, Ok(StoreResponse::Data(data))) => match Claim::decode(&data) {
                 Ok(claim) => self.on_claim_read(context, Some(claim)),

@@ -5,7 +5,8 @@
 //! every replica:                                             └─▶ HEAD each object ─▶ delete the segments
 //! ```
 //! `upload` builds and uploads objects, `retention` decides what leaves the disks and the list, `sweep`
-//! deletes objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
+//! deletes objects, and `verify` is each replica's own check. Before a `LocalStart` entry, `shared_store` has another
+//! node find the newest object. Reads are in [`crate::remote`].
 //!
 //! `ownership_check` checks that the store is the right one, and `deleted_topics` empties the directories of deleted topics.
 //! `marker` records the log start, `recovered` reads it after a recovery, and `scrub` replaces lost objects.
@@ -27,6 +28,7 @@ mod recovered;
 mod replay;
 mod retention;
 mod scrub;
+mod shared_store;
 mod stats;
 mod sweep;
 mod upload;
@@ -40,7 +42,7 @@ use chronik_raft::driver::Proposal;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::EntryKind;
 use chronik_wal::tiered::{Garbage, ObjectList, Row, StoreError, StoreResponse, TieredChange, TieredEntry};
-use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, Term};
 
 use self::backups::Backups;
 use self::deleted::{DeletedTopics, TopicSweep};
@@ -66,6 +68,8 @@ pub(crate) enum Task {
     Discard,
     /// The check of an object, after which the segments below the offset may be deleted.
     Verify(Row, KafkaOffset),
+    /// The check, for the leader on this node, that the object at this path exists.
+    FindForPeer(NodeId, String),
     /// A request of a sweep, and the directories that are still to be swept after it.
     Sweep(Term, Garbage, Vec<String>),
     Identity(Step),
@@ -101,6 +105,15 @@ struct LeaderState {
     scrub_at_ms: u64,
 }
 
+impl LeaderState {
+    /// Brings the next search for lost objects forward.
+    fn expedite_scrub(&mut self, now_ms: u64) {
+        if self.scrub_at_ms < u64::MAX {
+            self.scrub_at_ms = self.scrub_at_ms.min(now_ms + scrub::PASS_INTERVAL_MS_MIN);
+        }
+    }
+}
+
 /// The tiered storage component of a shard.
 #[derive(Default)]
 pub(super) struct Tiering {
@@ -116,6 +129,8 @@ pub(super) struct Tiering {
     uploading_bytes: u64,
     /// Earliest time of each partition's next HEAD request; `u64::MAX` while one is in flight.
     next_verify_at_ms: BTreeMap<RaftGroupId, u64>,
+    /// Number of requests in flight that look for the objects of other nodes.
+    peer_request_count: usize,
     ownership_check: OwnershipCheck,
     backups: Backups,
     deleted_topics: DeletedTopics,
@@ -276,6 +291,9 @@ impl Tiering {
             }
             Task::Discard => {}
             Task::Verify(row, below) => self.on_verified(context, group, &row, below, result),
+            Task::FindForPeer(leader, path) => {
+                self.report_object_to_peer(context, (leader, group), path, &result)
+            }
             Task::Sweep(term, garbage, directories) => {
                 if let Some(leader_state) = leader_state.filter(|leader_state| leader_state.term == term) {
                     leader_state.sweeper.continue_sweep(

@@ -12,6 +12,7 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{ObjectId, ObjectList, Row, TieredChange};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
+use super::shared_store::SharedStoreCheck;
 use super::{entry_for, propose};
 use crate::context::ShardContext;
 use crate::partition::Partition;
@@ -58,6 +59,7 @@ pub(super) struct Retention {
     oldest_object: Option<Row>,
     /// The newest object of a compacted partition's backup that is missing from the store.
     lost_object_id: ObjectId,
+    pub(super) shared_store: SharedStoreCheck,
 }
 
 /// Returns whether a partition's objects are to be given up.
@@ -105,6 +107,9 @@ impl Retention {
             .as_ref()
             .map(|tiered| tiered.unrepairable_below)
             .filter(|end| *end > list.local_start() && *end <= list.end());
+        let confirmed_end = self.shared_store.confirmed_end(context, list);
+        let is_newly_confirmed = has_no_pending_proposal && self.shared_store.take_new_confirmation();
+        let is_local_check_due = self.local_check_at_ms <= now_ms || should_free_disk || is_newly_confirmed;
         let change = if must_clear(context, partition, list)
             || (self.lost_object_id > list.cleared() && context.is_backup_enabled(partition))
         {
@@ -112,10 +117,16 @@ impl Retention {
             is_metadata_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
         } else if config.is_enabled && unrepairable_below.is_some() {
             unrepairable_below.map(TieredChange::LocalStart)
-        } else if config.is_enabled && (self.local_check_at_ms <= now_ms || should_free_disk) {
+        } else if config.is_enabled && is_local_check_due {
             self.local_check_at_ms = next_check_ms;
             let bytes = if should_free_disk { 0 } else { config.local_retention_bytes };
             let end = if is_planted(Bug::LocalStartAhead) { partition.high_watermark } else { list.end() };
+            // The objects that were uploaded during the query wait for the next check.
+            let end = if is_newly_confirmed && confirmed_end > list.local_start() {
+                end.min(confirmed_end)
+            } else {
+                end
+            };
             let start = partition.files.local_retention_candidate(
                 bytes,
                 config.local_retention_ms,
@@ -126,7 +137,9 @@ impl Retention {
         } else {
             None
         };
-        if let Some(change) = change.filter(|_| has_no_pending_proposal) {
+        if matches!(change, Some(TieredChange::LocalStart(start)) if start > confirmed_end) {
+            self.local_check_at_ms = self.local_check_at_ms.min(self.shared_store.query(context, group));
+        } else if let Some(change) = change.filter(|_| has_no_pending_proposal) {
             let repeated = object_entry_to_repeat(context, group, change);
             if repeated.is_some() && has_unapplied_list_change(context, group) {
                 // The repeated entry would be outdated. The commit of that change causes the next call.

@@ -55,11 +55,8 @@ impl Tiering {
             Ok(response) => unreachable!("a HEAD returned {response:?}"),
             Err(error) => error.to_string(),
         };
-        if let Some(leader_state) =
-            self.leader_states.get_mut(&group).filter(|leader_state| leader_state.scrub_at_ms < u64::MAX)
-        {
-            leader_state.scrub_at_ms =
-                leader_state.scrub_at_ms.min(context.now.mono_ms + super::scrub::PASS_INTERVAL_MS_MIN);
+        if let Some(leader_state) = self.leader_states.get_mut(&group) {
+            leader_state.expedite_scrub(context.now.mono_ms);
         }
         let error = StoreError::Failed(format!("{}: {reason}", row.key));
         context.record_store_failure(group, "verify an object before deleting its local segments", &error);

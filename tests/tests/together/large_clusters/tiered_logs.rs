@@ -263,6 +263,53 @@ fn a_node_that_has_missed_the_end_of_tiering_serves_the_records_on_its_disk() {
 }
 
 #[test]
+fn segments_stay_until_another_node_finds_their_objects() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("private-buckets");
+    let bucket = |node: i32| directory.path().join(node.to_string());
+    let options = Options::five_nodes().kafka("log.retention.check.interval.ms", "200");
+    let mut cluster = Cluster::prepare("private-buckets", options);
+    cluster.allow_in_log("object");
+    for node in 1..=5 {
+        cluster.set_extra_config(
+            node,
+            &format!("[store]\nurl = {:?}\nupload_interval_ms = 300\n", bucket(node)),
+        );
+    }
+    cluster.start_all();
+    let has_identity = |node: &i32| files_below(&bucket(*node)).iter().any(|file| file.ends_with("identity"));
+    cluster.wait("a controller has written the identity object", FORMATION_TIMEOUT, |_| {
+        (1..=5).any(|node| has_identity(&node))
+    });
+    let writer = (1..=5).find(has_identity).unwrap();
+    let configs = [
+        SMALL_SEGMENTS[0],
+        ("remote.storage.enable", "true"),
+        ("file.delete.delay.ms", "0"),
+        ("local.retention.bytes", "1000000"),
+    ];
+    cluster.create_on_nodes("t", &[&[writer]], &configs);
+    (0..4).for_each(|_| cluster.fill("t", 0, 1, 600_000));
+    wait_for_problem(&mut cluster, "the other nodes do not find");
+    assert!(segment(&cluster, writer, 0).exists());
+
+    for node in (1..=5).filter(|node| *node != writer) {
+        drop(fs::remove_dir_all(bucket(node)));
+        std::os::unix::fs::symlink(bucket(writer), bucket(node)).unwrap();
+    }
+    cluster
+        .wait("the segments are deleted", FORMATION_TIMEOUT, |cluster| !segment(cluster, writer, 0).exists());
+    let moved = directory.path().join("moved");
+    fs::rename(bucket(writer), &moved).unwrap();
+    wait_for_problem(&mut cluster, "have records only in the object store");
+    assert_eq!(cluster.try_command("cluster health").0, Some(1));
+    drop(fs::remove_dir_all(bucket(writer)));
+    fs::rename(&moved, bucket(writer)).unwrap();
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 4);
+}
+
+#[test]
 fn a_replica_that_cannot_find_its_objects_is_not_drained() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("unshared-bucket");

@@ -1,0 +1,161 @@
+//! Checks that another node finds a partition's objects before its leader lets the segments go (core/docs/safety.md, rule
+//! 35). Runs on the leader's shard, and on the shard of any other node that it queries, which needs no replica.
+//!
+//! The leader's own store may be a bare mount point, or a bucket that no other node uses. The identity object does not rule
+//! that out, because the active controller writes it to the store that it has.
+//!
+//! Invariant: in a cluster of several nodes, the local start never passes the newest object that another node has found.
+
+use chronik_core_metadata::membership::ReplicaMessage;
+use chronik_net_codec::peer_protocol::RECOVERY_FROM;
+use chronik_wal::tiered::{ObjectKey, ObjectList, StoreError, StoreRequest, StoreResponse};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
+
+use super::{RETRY_MS, Task, Tiering};
+use crate::context::ShardContext;
+use crate::message::PeerMessage;
+use crate::remote::StoreRequester;
+
+/// Maximum number of a shard's requests to the store on behalf of other nodes. A query beyond it is repeated later.
+const PEER_REQUESTS_MAX: usize = 256;
+
+/// Maximum length of a key in an object store.
+const PATH_BYTES_MAX: usize = 1_024;
+
+/// What the leader of one partition knows about the other nodes' view of its objects.
+#[derive(Debug, Default)]
+pub(super) struct SharedStoreCheck {
+    /// The newest object that another node has found.
+    found: Option<ObjectKey>,
+    /// Whether `found` has changed since the last retention check.
+    is_found_new: bool,
+    /// The object that the queries name until one gets a response.
+    pending: Option<ObjectKey>,
+    /// The node that was queried last. It is queried again unless it has failed to find the object.
+    node: Option<NodeId>,
+    next_query_at_ms: u64,
+    /// Number of consecutive responses without the object.
+    miss_count: usize,
+}
+
+fn other_nodes(context: &ShardContext) -> impl Iterator<Item = NodeId> + Clone {
+    context.snapshot.brokers.keys().copied().filter(|node| *node != context.node)
+}
+
+fn reachable_nodes(context: &ShardContext) -> impl Iterator<Item = NodeId> + Clone {
+    other_nodes(context).filter(|node| context.nodes_up.contains(node))
+}
+
+fn key_in(path: &str) -> Option<ObjectKey> {
+    ObjectKey::parse(path.rsplit_once('/')?.1)
+}
+
+fn send(context: &mut ShardContext, node: NodeId, group: RaftGroupId, message: &ReplicaMessage) {
+    context.send_to_node(node, PeerMessage::Repair { group, body: message.encode() });
+}
+
+impl SharedStoreCheck {
+    /// Returns the highest local start that may be proposed.
+    pub(super) fn confirmed_end(&self, context: &ShardContext, list: &ObjectList) -> KafkaOffset {
+        // During a rolling upgrade, the leader relies on its own check.
+        if other_nodes(context).next().is_none()
+            || other_nodes(context).any(|node| context.has_protocol_version_below(node, RECOVERY_FROM))
+        {
+            return KafkaOffset(i64::MAX);
+        }
+        self.found.filter(|key| key.id > list.cleared()).map_or(KafkaOffset(0), |key| key.next)
+    }
+
+    /// Returns whether an object was found since the last call.
+    pub(super) fn take_new_confirmation(&mut self) -> bool {
+        std::mem::take(&mut self.is_found_new)
+    }
+
+    /// Requests that another node looks for the newest object. Returns when to call this again.
+    pub(super) fn query(&mut self, context: &mut ShardContext, group: RaftGroupId) -> u64 {
+        let now_ms = context.now.mono_ms;
+        if now_ms < self.next_query_at_ms {
+            return self.next_query_at_ms;
+        }
+        self.next_query_at_ms = now_ms + RETRY_MS;
+        let keeps_node = self.pending.is_none() && self.miss_count == 0;
+        let previous = self.node.unwrap_or(context.node);
+        let node = reachable_nodes(context)
+            .find(|node| *node > previous || (keeps_node && *node == previous))
+            .or_else(|| reachable_nodes(context).next());
+        // A slow response still counts, because the queries name one object until it arrives.
+        let newest = context.partitions[&group].objects().and_then(|list| list.rows().last());
+        if let Some((node, key)) = node.zip(self.pending.or(newest.map(|row| row.key))) {
+            (self.node, self.pending) = (Some(node), Some(key));
+            let path = context.object_path(group, &key);
+            send(context, node, group, &ReplicaMessage::FindObject { path });
+        }
+        self.next_query_at_ms
+    }
+}
+
+impl Tiering {
+    /// Looks for an object on behalf of a partition's leader.
+    pub(crate) fn find_object_for_peer(
+        &mut self,
+        context: &mut ShardContext,
+        leader: NodeId,
+        group: RaftGroupId,
+        path: String,
+    ) {
+        if context.limits.tiering.is_some()
+            && self.peer_request_count < PEER_REQUESTS_MAX
+            && path.len() <= PATH_BYTES_MAX
+            && key_in(&path).is_some()
+        {
+            self.peer_request_count += 1;
+            let request = StoreRequest::Head(path.clone());
+            context.send_to_store(StoreRequester::Task(group, Task::FindForPeer(leader, path)), request);
+        }
+    }
+
+    /// Sends the result of that request. A failure of the store says nothing about the object.
+    pub(super) fn report_object_to_peer(
+        &mut self,
+        context: &mut ShardContext,
+        (leader, group): (NodeId, RaftGroupId),
+        path: String,
+        result: &Result<StoreResponse, StoreError>,
+    ) {
+        self.peer_request_count -= 1;
+        match result {
+            Ok(_) | Err(StoreError::NotFound) => {
+                send(context, leader, group, &ReplicaMessage::ObjectStatus { path, is_found: result.is_ok() })
+            }
+            Err(error) => context.record_store_failure(group, "look for an object of another node", error),
+        }
+    }
+
+    /// Handles another node's response.
+    pub(crate) fn on_object_status(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        path: &str,
+        is_found: bool,
+    ) {
+        let Some(leader_state) = self.leader_states.get_mut(&group) else { return };
+        let check = &mut leader_state.retention.shared_store;
+        let Some(key) = check.pending.take_if(|key| Some(*key) == key_in(path)) else { return };
+        if is_found {
+            (check.found, check.is_found_new, check.miss_count, check.next_query_at_ms) =
+                (Some(key), true, 0, 0);
+            self.changed.insert(group);
+            return;
+        }
+        check.miss_count += 1;
+        if check.miss_count >= reachable_nodes(context).count() {
+            leader_state.expedite_scrub(context.now.mono_ms);
+            let reason = format!(
+                "the other nodes do not find {path}; check that store.url names the same bucket or shared directory on \
+                 every node"
+            );
+            context.record_store_failure(group, "delete uploaded segments", &StoreError::Failed(reason));
+        }
+    }
+}
