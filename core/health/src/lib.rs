@@ -185,7 +185,19 @@ impl Conditions {
 
     /// Adds a partition to a condition.
     pub fn add_partition(&mut self, kind: Kind, node: i32, cause: &str, (topic, index): (&str, i32)) {
-        let condition = self.entry(kind.name(), kind.severity(), node, cause, kind.remedy());
+        self.add_partition_with_remedy(kind, node, (cause, kind.remedy()), (topic, index));
+    }
+
+    /// Like [`Self::add_partition`], for a cause that has its own remedy. Internal.
+    #[doc(hidden)]
+    pub fn add_partition_with_remedy(
+        &mut self,
+        kind: Kind,
+        node: i32,
+        (cause, remedy): (&str, &str),
+        (topic, index): (&str, i32),
+    ) {
+        let condition = self.entry(kind.name(), kind.severity(), node, cause, remedy);
         condition.count += 1;
         condition.internal_count += usize::from(is_internal(topic));
         if condition.count - condition.internal_count <= LISTED_PARTITIONS_MAX {

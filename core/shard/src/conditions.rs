@@ -57,6 +57,17 @@ impl Shard {
             );
         }
         let lacks_store = context.remote.budgets.lacks_identity.load(Ordering::Relaxed);
+        let groups = self.storage.repairs.corrupt_identities.iter();
+        for Partition { name, .. } in groups.filter_map(|group| context.partitions.get(group)) {
+            let cause = "replicas on this node have a missing or corrupt partition.metadata";
+            let remedy = "restore that file as `topic scrub` describes, and run that command again";
+            conditions.add_partition_with_remedy(
+                Kind::SegmentCorrupt,
+                context.node.0,
+                (cause, remedy),
+                (&name.topic, name.index),
+            );
+        }
         let mut add = |kind, group, cause| {
             if let Some(Partition { name, .. }) = context.partitions.get(&group) {
                 conditions.add_partition(kind, context.node.0, cause, (&name.topic, name.index));

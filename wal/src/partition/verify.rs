@@ -91,7 +91,8 @@ impl SegmentView {
             true => FilesError::Identity {
                 dir: dir.clone(),
                 what: format!(
-                    "{METADATA_FILE} is missing or corrupt; restart this node while the other replicas are up"
+                    "{METADATA_FILE} is missing or corrupt; copy it from another replica, or write {:?} to it",
+                    identity.metadata_text()
                 ),
             },
             false => error,

@@ -213,6 +213,15 @@ fn is_recovered(result: &PartitionRecovery) -> bool {
     result.reason.is_none()
 }
 
+/// Returns whether `--accept-loss` gives up replicas of the partition, even if it then stays offline.
+fn has_loss(result: &PartitionRecovery) -> bool {
+    is_recovered(result) || result.action == RecoveryAction::AwaitsRepair
+}
+
+fn continues_from_copy(result: &PartitionRecovery) -> bool {
+    matches!(result.action, RecoveryAction::KeepCopy | RecoveryAction::AwaitsRepair)
+}
+
 fn name(result: &PartitionRecovery) -> String {
     format!("{}-{}", result.topic, result.partition)
 }
@@ -235,6 +244,10 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
             format!("offsets from {start} on"),
             format!("any records before offset {start}, or in a corrupt segment"),
         ),
+        RecoveryAction::AwaitsRepair => (
+            "what `log repair` keeps".to_owned(),
+            "UP TO ALL RECORDS: those that `log repair` lists, and any that this copy never had".to_owned(),
+        ),
         _ => ("nothing".to_owned(), "ALL RECORDS".to_owned()),
     };
     let lost = match result.committed_offset {
@@ -249,7 +262,7 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
         true => format!("{lost}; also ALL OLDER VALUES of their keys, which compaction may have removed"),
         false => lost,
     };
-    let lost = match result.action == RecoveryAction::KeepCopy && result.predates_recovery {
+    let lost = match continues_from_copy(result) && result.predates_recovery {
         true => format!("ALL RECORDS SINCE THE EARLIER RECOVERY, and {lost}"),
         false => lost,
     };
@@ -265,13 +278,14 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
 
 fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: Option<String>) -> Outcome {
     let (recovered, blocked): (Vec<_>, Vec<_>) = results.iter().partition(|result| is_recovered(result));
+    let affected = Vec::from_iter(results.iter().filter(|result| has_loss(result)));
     let mut warnings = Vec::new();
     let mut text = String::new();
-    if !recovered.is_empty() {
+    if !affected.is_empty() {
         let header = ["PARTITION", "CONTINUES ON", "KEEPS", "MAY LOSE", "GIVES UP NODES", "NEW REPLICAS"];
-        text = table(&header, &Vec::from_iter(recovered.iter().copied().map(row)));
+        text = table(&header, &Vec::from_iter(affected.iter().copied().map(row)));
     }
-    if recovered.iter().any(|result| result.action != RecoveryAction::KeepRepaired) {
+    if affected.iter().any(|result| result.action != RecoveryAction::KeepRepaired) {
         warnings.push(
             "new records get the offsets of lost ones, so a group that had read further must be reset"
                 .to_owned(),
@@ -286,7 +300,7 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
                 .to_owned(),
         );
     }
-    for result in recovered.iter().filter(|result| result.action != RecoveryAction::KeepRepaired) {
+    for result in affected.iter().filter(|result| result.action != RecoveryAction::KeepRepaired) {
         warnings.extend(result.nodes_with_earlier_files.iter().map(|node| {
             format!(
                 "node {node} keeps an earlier copy of {} in a directory that ends in .replaced-stray; it may have more \
@@ -315,17 +329,15 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
              the chosen node and name it in --dead-nodes too"
         )
     }));
-    let stored = recovered
-        .iter()
-        .filter(|result| result.may_have_objects && result.action == RecoveryAction::KeepCopy);
+    let stored = affected.iter().filter(|result| result.may_have_objects && continues_from_copy(result));
     warnings.extend(BTreeSet::from_iter(stored.map(|result| &result.topic)).into_iter().map(|topic| {
         format!(
             "the object store may have more records of {topic} than the surviving copies, and a recovery gives them up. To \
              save them, first run `cluster restore` in another cluster, and read them from there"
         )
     }));
-    let has_loss = |topic: &str| recovered.iter().any(|result| result.topic == topic);
-    let internal = INTERNAL_TOPICS.iter().filter(|(topic, _)| has_loss(topic));
+    let is_affected = |topic: &str| affected.iter().any(|result| result.topic == topic);
+    let internal = INTERNAL_TOPICS.iter().filter(|(topic, _)| is_affected(topic));
     warnings.extend(internal.map(|(topic, effect)| format!("{topic}: {effect}")));
     warnings.iter().for_each(|warning| _ = writeln!(text, "warning: {warning}"));
     for result in &blocked {
@@ -336,13 +348,17 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
             result.reason.as_deref().unwrap_or_default()
         );
     }
-    let counts = format!("{} partition(s)", recovered.len());
+    let counts = format!("{} partition(s)", affected.len());
     let summary = match (&error, args.accept_loss) {
         (Some(error), _) => format!("the recovery of {counts} has begun, but is not complete: {error}"),
         _ if results.is_empty() => {
             "nothing to recover: every selected partition has a leader, or can elect one".to_owned()
         }
-        _ if recovered.is_empty() => "no partition was recovered".to_owned(),
+        _ if affected.is_empty() => "no partition was recovered".to_owned(),
+        (None, true) if recovered.len() < affected.len() => format!(
+            "the loss is accepted for {counts}, of which {} cannot continue before `log repair` has been run",
+            affected.len() - recovered.len()
+        ),
         (None, true) => {
             format!("recovered {counts}; `cluster health` shows when they have all their replicas again")
         }
@@ -364,4 +380,36 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
         json["error"] = summary.into();
     }
     Outcome::new(text, json, is_ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_loss_of_a_partition_that_awaits_a_repair_is_shown() {
+        let result = json!({
+            "topic": "__consumer_offsets", "partition": 0, "action": "awaits_repair", "node": 3,
+            "start_offset": 0, "end_offset": 0, "abandoned_nodes": [4, 5], "replicas": [3, 1, 2],
+            "nodes_with_corrupt_copies": [3], "reason": "its only copy is corrupt",
+        });
+        let results: [PartitionRecovery; 1] = [serde_json::from_value(result).unwrap()];
+        for (accept_loss, summary) in [(false, "to recover 1 partition"), (true, "the loss is accepted")] {
+            let args = RecoverPartitionsArgs {
+                topic: Vec::new(),
+                partition: Vec::new(),
+                dead_nodes: vec![4, 5],
+                dry_run: !accept_loss,
+                accept_loss,
+                discard_objects: false,
+                use_survivor: false,
+            };
+            let Outcome { text, is_ok, .. } = outcome(&args, &results, None);
+            for part in ["UP TO ALL RECORDS", "switch off", "groups may resume", "stays offline", summary] {
+                assert!(text.contains(part), "{part}: {text}");
+            }
+            assert!(!text.contains("To use it instead"), "{text}");
+            assert_eq!(is_ok, args.dry_run);
+        }
+    }
 }

@@ -392,8 +392,8 @@ fn decide(
         }
         Selection::Corrupt(node) => {
             result.reason = Some(format!(
-                "its only copy is corrupt: once the loss is accepted here, stop node {node}, run `log repair --accept-loss` \
-                 on its data directory, and start it"
+                "its only copy is corrupt: once the loss is accepted here, stop node {node}, copy its data directory, read \
+                 what `log repair` would give up, repeat that command with --accept-loss, and start the node"
             ));
             let on_node = evidence.copies.iter().filter(|replica| replica.node == node);
             (RecoveryAction::AwaitsRepair, on_node.map(|replica| (node, replica.peer)).max())

@@ -223,7 +223,7 @@ impl Storage {
                 partition = partition.name.index,
                 "compaction begins"
             );
-            let state = State::Paused(Box::new(round));
+            let state = State::Paused(Box::new(round.with_log_start(partition.log_start)));
             self.compactor.round = Some(Round { group, state, last_step: (0, 0) });
             self.advance_compaction(context);
         }

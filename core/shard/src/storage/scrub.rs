@@ -226,12 +226,19 @@ impl Storage {
                 let next = if read.left_bytes == 0 { read.segment_end } else { read.next_offset };
                 verification.progress.next_offset = next.0.max(from.0 + 1);
                 self.recheck_corrupt(context, verification.group, from, next);
+                // The read of the last batch also verifies `partition.metadata`.
+                if read.left_bytes == 0 && read.segment_end.0 == verification.progress.end_offset {
+                    self.repairs.corrupt_identities.remove(&verification.group);
+                }
             }
             // The segment was deleted or compacted meanwhile.
             Err(FilesError::Gone { .. }) => {}
             Err(error) => {
+                let is_first_report = matches!(error, FilesError::Identity { .. })
+                    && context.partitions.contains_key(&verification.group)
+                    && self.repairs.corrupt_identities.insert(verification.group);
                 // A corrupt segment has already been reported.
-                if !error.is_corruption() || matches!(error, FilesError::Identity { .. }) {
+                if !error.is_corruption() || is_first_report {
                     tracing::warn!(%error, "cannot verify a segment");
                 }
                 let bounds = context

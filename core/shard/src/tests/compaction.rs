@@ -4,13 +4,14 @@
 use bytes::{Bytes, BytesMut};
 use chronik_core_config::layers::ConfigMap;
 use chronik_core_config::topic::TopicConfig;
+use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_core_metadata::snapshot::{Snapshot, SnapshotBuilder};
 use chronik_net_codec::ErrorCode;
 use chronik_raft::driver::MemberChange;
 use chronik_wal::batch;
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::planted::{Bug, plant};
-use chronik_wal::records::{BatchBuilder, Records};
+use chronik_wal::records::{BatchBuilder, Marker, Records};
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::topics::delete_topic;
@@ -180,6 +181,40 @@ fn retention_applies_to_a_topic_with_both_cleanup_policies() {
     rig.advance(100_000);
     rig.advance(300_000);
     assert_eq!(rig.shard.context.partitions[&group].log_start.0, 10, "all records have expired");
+}
+
+/// The files are read from their start again if the deletion is lost with the WAL.
+#[test]
+fn compaction_removes_aborted_records_below_the_log_start() {
+    let mut rig = Rig::new();
+    let configs = [&COMPACTED_CONFIGS[1..], &[("cleanup.policy", "compact,delete")]].concat();
+    let group = rig.create_topic(TOPIC, 1, &configs);
+    let producers = &mut rig.shard.context.partitions.get_mut(&group).unwrap().producers;
+    let number = producers.start_verification(7, 0);
+    assert!(producers.complete_verification(7, number));
+    let mut builder = BatchBuilder::new().producer(7, 0, 0).transactional();
+    builder.push(rig.now.wall_ms, Some(b"key"), Some(b"aborted value"));
+    let Request::Produce(mut slice) = transactional_produce_request(group, 7, 0) else {
+        panic!("expected a Produce request")
+    };
+    slice.items[0].records = builder.build().unwrap();
+    let reply = rig.call(Request::Produce(slice));
+    assert!(matches!(reply, Reply::Produce(outcomes) if outcomes[0].error == ErrorCode::None));
+    let marker = Marker { commits: false, coordinator_epoch: 0 };
+    let producer = ProducerIdAndEpoch { id: 7, epoch: 0 };
+    rig.call(Request::Markers(vec![MarkerItem { group, producer, marker, version: 1 }]));
+    for key in ["a", "b", "c", "d", "e"] {
+        let outcome = rig.produce(group, keyed_batch(&[(key, Some("kept value"))], rig.now.wall_ms));
+        assert_eq!(outcome.error, ErrorCode::None);
+        assert_eq!(rig.delete_records(group, 2).map(|start| start.0), Ok(2));
+        rig.advance(1_000);
+    }
+    rig.advance(ROUND_MS);
+    let name = format!("{TOPIC}-0/{:020}.log", 0);
+    let path = rig.disk.files().into_iter().find(|path| path.ends_with(&name)).unwrap();
+    let contents = rig.disk.contents(&path).unwrap();
+    let text = String::from_utf8_lossy(&contents);
+    assert!(text.contains("kept value") && !text.contains("aborted value"), "{text:?}");
 }
 
 /// Changes the cleanup policy of a topic that has records, and then changes it back.

@@ -358,6 +358,21 @@ fn the_only_replica_that_stays_has_every_file_that_its_next_start_needs() {
 }
 
 #[test]
+fn a_corrupt_partition_metadata_file_is_a_condition_until_it_is_restored() {
+    let (mut cluster, group) = cluster_with_segments("0", &[]);
+    let node = cluster.wait_for_leader(group);
+    let path = segments(&cluster[node])[0].0.with_file_name("partition.metadata");
+    let intact = cluster[node].disk.contents(&path).unwrap();
+    cluster[node].disk.flip_bit(&path, 20, 0);
+    super::membership::reassign(&mut cluster, &[node]);
+    cluster.wait_until("it is reported", |cluster| has_condition(&cluster[node], Kind::SegmentCorrupt));
+    assert!(!is_assigned_to(&cluster, &[node]));
+    cluster[node].disk.put_file(&path, intact);
+    cluster.wait_until("the reassignment completes", |cluster| is_assigned_to(cluster, &[node]));
+    assert!(!has_condition(&cluster[node], Kind::SegmentCorrupt));
+}
+
+#[test]
 fn a_replica_that_stays_but_has_lost_its_directory_is_rebuilt_before_the_others_are_removed() {
     for node in 1..=3 {
         let (mut cluster, group) = cluster_with_segments("0", &[]);

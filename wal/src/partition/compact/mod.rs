@@ -19,6 +19,8 @@
 //! - Records of aborted transactions are removed, and do not supersede other records. The remaining records
 //!   lose their transactional flag, because all their transactions ended below the last stable offset. The
 //!   markers of these transactions can then be removed like tombstones.
+//! - Transactional records below the log start are removed, because their outcome is no longer known. They would
+//!   otherwise count as committed if the deletion were lost.
 
 mod keys;
 mod rebuild;

@@ -74,6 +74,8 @@ pub(super) struct Rewriter {
     /// Whether this round has met a batch that is too large to decompress. That batch's records are all kept,
     /// so tombstones that might delete them must be kept too.
     has_oversized_batch: bool,
+    /// The offset below which [`CompactionPolicy::aborted`] is incomplete.
+    pub(super) log_start: KafkaOffset,
 }
 
 impl Rewriter {
@@ -153,7 +155,8 @@ impl Rewriter {
         if info.base_offset >= offset_map_end {
             return Ok(Some(batch.clone()));
         }
-        if policy.is_aborted(&info) {
+        let may_be_aborted = info.is_transactional() && info.next_offset() <= self.log_start;
+        if may_be_aborted || policy.is_aborted(&info) {
             return Ok(has_producer_state.then(|| empty::without_records(batch)));
         }
         let horizon_ms = policy.wall_ms.saturating_add(policy.delete_retention_ms);

@@ -118,6 +118,15 @@ impl Compaction {
         }
     }
 
+    /// Makes the round remove the transactional records below the log start, whose aborted transactions the
+    /// policy no longer lists. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_log_start(mut self, log_start: KafkaOffset) -> Self {
+        self.rewriter.log_start = log_start;
+        self
+    }
+
     /// Returns the job that runs the next step.
     #[must_use]
     pub fn job(self) -> FileJob {

@@ -92,6 +92,9 @@ struct Chunk {
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     pub(crate) segments: BTreeMap<SegmentKey, CorruptSegment>,
+    /// The replicas whose `partition.metadata` has failed verification. The file is not rewritten, because it is the only
+    /// evidence that a directory belongs to another partition.
+    pub(crate) corrupt_identities: BTreeSet<RaftGroupId>,
     chunk: Option<Chunk>,
     /// The segment that is being replaced.
     replacing: Option<SegmentKey>,
@@ -142,6 +145,7 @@ impl Repairs {
         let keys: Vec<SegmentKey> = self.segments.keys().copied().filter(|key| key.0 == group).collect();
         keys.into_iter().for_each(|key| self.forget(context, key));
         self.replacing.take_if(|key| key.0 == group);
+        self.corrupt_identities.remove(&group);
     }
 }
 
