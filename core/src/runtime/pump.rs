@@ -35,7 +35,7 @@ use super::step_budget::StepBudget;
 use super::wal_task;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::pauses::{Cause, PAUSE_MS};
-use crate::runtime::peers::Peers;
+use crate::runtime::peers::{NodeProbe, Peers};
 use crate::shard::message::{Message, Reply, Request};
 use crate::shard::report::ReportRequest;
 use crate::shard::{Event, JobDone, JobId, Now, Outputs, Shard};
@@ -403,6 +403,7 @@ impl Pump {
         metrics.safety_late_us.set(wakeup_stats.worst_tick_late_ns / 1_000);
         let mut report = shard.report(&inspect_request.scope);
         (report.links, report.incoming) = self.peers.report();
+        self.peers.add_conditions(&mut report.totals.conditions);
         // The admin endpoint may have timed out.
         let _ = inspect_request.answer.send(report);
     }

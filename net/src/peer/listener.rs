@@ -409,6 +409,9 @@ async fn exchange_handshakes<S: FrameSink>(
     theirs: HandshakeMessage,
 ) -> Result<(PeerInfo, ClaimGuard), DownReason> {
     let log_rejection = |rejection: Rejection| {
+        if rejection.code == super::RejectionCode::Cluster {
+            links.registry.record_other_cluster(theirs.node, clock::monotonic_ms());
+        }
         if links.registry.should_log_rejection(
             theirs.node,
             Direction::In,

@@ -33,6 +33,10 @@ const LOG_DUPLICATE_AFTER_MS: u64 = 5_000;
 /// earlier refusals for the node may be logged again.
 const ESTABLISHED_AFTER_MS: u64 = 1_000;
 
+/// A node of another cluster counts as gone this long after its last attempt to connect. It dials twice a second, but
+/// may try other addresses in between.
+const OTHER_CLUSTER_GONE_AFTER_MS: u64 = 10_000;
+
 /// Which side dialled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
@@ -186,6 +190,8 @@ struct State {
     members: Members,
     claims: Claims,
     logged_rejections: BTreeMap<(i32, Direction, RejectionCode), LoggedRejection>,
+    /// When a node of another cluster, whose id is not registered in this one, last tried to connect.
+    other_cluster_seen_ms: Option<u64>,
 }
 
 /// When a refusal first occurred, and whether it has been logged.
@@ -228,6 +234,7 @@ impl Registry {
             members,
             claims: Claims::default(),
             logged_rejections: BTreeMap::new(),
+            other_cluster_seen_ms: None,
         };
         Arc::new(Self { state: Mutex::new(state), security })
     }
@@ -255,6 +262,23 @@ impl Registry {
         let mut state = self.lock();
         state.claims.close_non_members(&state.members, &members);
         state.members = members;
+    }
+
+    /// Records that a node of another cluster has tried to connect. One with the id of a registered node is left out,
+    /// because that node already counts as unreachable.
+    pub(super) fn record_other_cluster(&self, node: i32, now_ms: u64) {
+        let mut state = self.lock();
+        if !matches!(state.members.nodes.get(&node), Some(Some(_))) {
+            state.other_cluster_seen_ms = Some(now_ms);
+        }
+    }
+
+    /// Returns whether a node of another cluster takes this node for one of its own. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_dialled_by_other_cluster(&self, now_ms: u64) -> bool {
+        let seen_ms = self.lock().other_cluster_seen_ms;
+        seen_ms.is_some_and(|seen_ms| now_ms < seen_ms + OTHER_CLUSTER_GONE_AFTER_MS)
     }
 
     /// Returns this node's handshake, as the listening side sends it.
@@ -397,6 +421,20 @@ mod tests {
 
     fn admit(claims: &mut Claims, shard: u16, theirs: &HandshakeMessage, now_ms: u64) -> ClaimOutcome {
         claims.admit(Direction::In, shard, theirs, now_ms, 500)
+    }
+
+    #[test]
+    fn another_cluster_is_reported_while_a_node_that_is_not_registered_dials() {
+        let registry = open_registry();
+        let nodes = [(2, Some(Uuid::from_u128(2))), (3, None)].into();
+        registry.set_members(Members { nodes, ..Members::default() });
+        registry.record_other_cluster(2, 0);
+        assert!(!registry.is_dialled_by_other_cluster(0));
+        for (node, now_ms) in [(3, 1), (4, 60_000)] {
+            registry.record_other_cluster(node, now_ms);
+            assert!(registry.is_dialled_by_other_cluster(now_ms + OTHER_CLUSTER_GONE_AFTER_MS - 1));
+            assert!(!registry.is_dialled_by_other_cluster(now_ms + OTHER_CLUSTER_GONE_AFTER_MS));
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use chronik_core_metadata::command;
 use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::controller::reassign::replica_count;
 use chronik_core_metadata::controller::{Controller, Plan};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::state::{Change, MetadataState, Topic, changes_between};
@@ -12,7 +13,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::entry::{EntryKind, LogEntry, LogSink};
 use chronik_wal::records::Records;
-use chronik_wal::types::{RaftGroupId, RaftIndex};
+use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex};
 
 use super::proposals::PlanRequester;
 use super::response_cache::ResponseCache;
@@ -59,11 +60,27 @@ impl ControllerHost {
             if let Change::TopicCreated(topic) = &change {
                 self.warn_of_two_replicas(topic);
             }
+            if let Change::BrokerUnregistered(node) = &change {
+                self.warn_of_abandoned_replicas(*node);
+            }
             self.changes.push(change);
         }
         if members_changed {
             self.update_metadata_members(context);
             self.schedule_periodic_tasks(context, 0);
+        }
+    }
+
+    /// Warns that a node was unregistered with replicas. In Kafka it could return with them, and the response to
+    /// UnregisterBroker has no place for a warning.
+    fn warn_of_abandoned_replicas(&self, node: NodeId) {
+        let replicas = replica_count(&self.state, node);
+        if replicas > 0 && self.is_active_controller() {
+            tracing::warn!(
+                node = node.0,
+                replicas,
+                "a node was unregistered with replicas, which cannot rejoin; keep its data directory until `cluster health` prints healthy"
+            );
         }
     }
 

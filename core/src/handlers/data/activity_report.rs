@@ -56,6 +56,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
         has_stale_acls: context.security.has_stale_acls(clock::boottime_ms),
     };
     report.conditions = state.conditions();
+    context.node_probe.add_conditions(&mut report.conditions);
     report.conditions.retain_topics(is_visible);
     report.keep_busiest(BUSIEST_MAX);
     for topic in snapshot.topics.values() {

@@ -40,6 +40,61 @@ fn a_node_that_was_given_up_and_removed_while_paused_exits_and_keeps_its_files()
 }
 
 #[test]
+fn the_only_copy_on_an_unregistered_node_can_be_read_after_a_recovery() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("unregistered-only-copy");
+    cluster.allow_in_log("was removed from the cluster");
+    cluster.create_on_nodes("t", &[&[5]], &[]);
+    cluster.fill("t", 0, 3, 10);
+    cluster.stop(5);
+    cluster.unregister(5);
+    cluster.wait("the active controller warns", FORMATION_TIMEOUT, |cluster| {
+        (1..=4).any(|node| cluster.log(node).contains("was unregistered with replicas"))
+    });
+    let arguments = ["cluster", "recover", "--unsafe", "--yes", "--data-dir"];
+    program::run("recover", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(5)));
+    cluster.restart(5);
+    let arguments = ["consume", "t", "--until-end", "--format", "%o", "--bootstrap"];
+    let offsets =
+        program::run("consume", Command::new(server_binary()).args(arguments).arg(cluster.address(5)));
+    assert_eq!(offsets.lines().count(), 3);
+    assert!((1..=4).all(|node| !cluster.has_exited(node)));
+}
+
+#[test]
+fn a_second_cluster_of_a_founder_without_its_disk_is_critical_and_harms_no_record() {
+    let _machine = lock::machine_shared();
+    let options = Options { settings: Vec::new(), ..Options::default().shards(&[5]) };
+    let mut cluster = Cluster::start_with("second-cluster", options.clone());
+    cluster.allow_in_log("belongs to cluster");
+    for _ in 0..2 {
+        let node = cluster.add_node(&options);
+        cluster.run_command(&format!("cluster add {node} --timeout 40"));
+    }
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
+    cluster.fill("t", 0, 10, 10);
+    (1..=3).for_each(|node| cluster.kill(node));
+    let disk = cluster.directory().join("unmounted");
+    fs::rename(cluster.data_dir(1), &disk).unwrap();
+    // Its peer list names no other node.
+    cluster.restart(1);
+    (2..=3).for_each(|node| cluster.spawn(node));
+    cluster.wait("node 1 reports the other cluster", FORMATION_TIMEOUT, |cluster| {
+        let arguments = ["cluster", "health", "--bootstrap"];
+        let output = Command::new(server_binary()).args(arguments).arg(cluster.address(1)).output().unwrap();
+        output.status.code() == Some(1)
+            && String::from_utf8_lossy(&output.stdout).contains("another cluster take node 1")
+            && cluster.health(1).is_some_and(|health| health.body.to_string().contains("other_cluster"))
+    });
+    cluster.kill(1);
+    cluster.wipe(1);
+    fs::rename(&disk, cluster.data_dir(1)).unwrap();
+    cluster.restart(1);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 10);
+}
+
+#[test]
 fn a_node_that_is_drained_and_removed_stops_by_itself() {
     let _machine = lock::machine_shared();
     let mut cluster = start("drained-and-removed");

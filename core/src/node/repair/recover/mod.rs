@@ -15,7 +15,7 @@
 //! A recovery writes new WALs and then switches to them atomically. Apart from the producer snapshots of
 //! partitions whose WAL is corrupt, it changes nothing else, so an interrupted recovery can be run again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use chronik_core_metadata::membership::BLIND_TERM_INCREASE;
@@ -85,9 +85,10 @@ pub(crate) fn plan_with<'a>(
     let identity = finish_switch(disk, data_dir, identity)?;
     super::restore_write_caches(disk, data_dir, &identity, &template)?;
     let mut repair = Repair::read(disk, data_dir, &identity, &template)?;
-    let Some((prefix, state)) = repair.metadata_prefix(&identity)? else {
+    let Some((prefix, mut state)) = repair.metadata_prefix(&identity)? else {
         return Err(RepairError::NoData(data_dir.to_owned()));
     };
+    undo_own_unregistration(&mut state, &identity);
     let summary = RecoverySummary {
         node: identity.node,
         cluster_id: state.cluster_id().map(ToString::to_string).unwrap_or_default(),
@@ -263,6 +264,18 @@ impl ValidPrefix {
 fn apply(state: &mut MetadataState, command: &Command) {
     let applied = state.apply(command);
     assert!(applied.is_ok(), "recovery produced an invalid metadata command: {applied:?}");
+}
+
+/// Registers this node again if its metadata records its removal, because all its replicas would count as lost. The
+/// node registers its addresses when it starts.
+fn undo_own_unregistration(state: &mut MetadataState, identity: &Identity) {
+    let (node, directory) = (identity.node, Uuid::from_bytes(identity.directory));
+    if state.is_unregistered(&directory) && !state.brokers().contains_key(&node) {
+        let (incarnation, listeners) = (Uuid::nil(), BTreeMap::new());
+        let command =
+            Command::RegisterBroker { node, directory, incarnation, rack: None, listeners, raft: None };
+        apply(state, &command);
+    }
 }
 
 /// Makes `replica` the partition's only replica. The new Raft configuration supersedes all membership changes

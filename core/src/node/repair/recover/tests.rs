@@ -42,6 +42,11 @@ fn group_state_with_voters(peers: &[u64]) -> GroupState {
 /// Creates node 1 of three, with the topic `orders`. Each of its two local partitions has five records, none
 /// of which is known to be committed.
 fn node_of_three() -> SimDisk {
+    node_of_three_after(None)
+}
+
+/// Like [`node_of_three`], with a further command at the end of the metadata log.
+fn node_of_three_after(last_command: Option<Command>) -> SimDisk {
     let disk = SimDisk::new(7);
     identity().store(&disk, Path::new(DATA)).unwrap();
     let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::empty()).unwrap();
@@ -67,6 +72,7 @@ fn node_of_three() -> SimDisk {
     ];
     let (name, configs) = ("orders".to_owned(), BTreeMap::new());
     commands.push(Command::CreateTopic { id: Uuid::from_u128(5), name, configs, partitions });
+    commands.extend(last_command);
     wal.put_state(RaftGroupId::METADATA, &group_state_with_voters(&[1, 2, 3]));
     wal.put_entry(RaftGroupId::METADATA, RaftIndex(0), &empty_entry(1, 3, 0));
     wal.put_entry(RaftGroupId::METADATA, RaftIndex(2), &batch_entry(2, 3, 0, &command::encode(&commands)));
@@ -103,6 +109,17 @@ fn metadata_of(disk: &SimDisk) -> (GroupState, MetadataState) {
     let state = group.state.unwrap();
     let metadata = image::decode(&state.snapshot_data).unwrap();
     (state, metadata)
+}
+
+#[test]
+fn a_node_that_knows_of_its_unregistration_keeps_its_replicas() {
+    let disk = node_of_three_after(Some(Command::UnregisterBroker { node: NODE }));
+    assert_eq!(run(&disk).unwrap().kept, 2);
+    let (group, metadata) = metadata_of(&disk);
+    assert_eq!(metadata.brokers().keys().collect::<Vec<_>>(), [&NODE]);
+    let members = metadata.metadata_replicas();
+    assert!(members.is_complete() && members.of_node(NODE).unwrap().peer == group.peer);
+    assert_eq!(recover_wal(&disk).groups[&GROUPS[0]].entries.len(), 7);
 }
 
 #[test]
