@@ -1,8 +1,6 @@
 //! Collects the health conditions of a node (core/docs/health.md): those of its shards, and those of the parts that
 //! run outside the shards. Does no I/O; used by the admin endpoint and by the report for consoles and commands.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use chronik_core_health::{Conditions, Kind};
 use chronik_core_mirror::status::NodeStatus;
 use chronik_core_registry::Registry;
@@ -11,10 +9,6 @@ use crate::metadata::mirror::Phase;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::TieringStats;
 use crate::shard::report::Totals;
-
-/// Whether the path of `data_dir` or `wal_dir` no longer leads to the directory that this process uses. The main thread
-/// writes it.
-pub(crate) static IS_DIRECTORY_HIDDEN: AtomicBool = AtomicBool::new(false);
 
 /// What a node knows about itself.
 pub(crate) struct NodeState<'a> {
@@ -28,6 +22,8 @@ pub(crate) struct NodeState<'a> {
     /// Whether the store's address, its errors and the partitions that wait for it may be named.
     pub(crate) shows_store_details: bool,
     pub(crate) has_stale_acls: bool,
+    /// Whether the path of one of the node's directories no longer leads to the directory that it uses.
+    pub(crate) is_directory_hidden: bool,
 }
 
 impl NodeState<'_> {
@@ -40,7 +36,7 @@ impl NodeState<'_> {
         if self.has_stale_acls {
             found.add(Kind::AclsStale, node, STALE_ACLS);
         }
-        if IS_DIRECTORY_HIDDEN.load(Ordering::Relaxed) {
+        if self.is_directory_hidden {
             let cause = format!(
                 "node {node} would not find its data after a restart, because a mount or a move has hidden its directory"
             );

@@ -15,7 +15,8 @@ use crate::disk::{PinnedDirectory, PinnedPath};
 pub struct DirectoryLock {
     _file: File,
     _directory: File,
-    pinned: PinnedDirectory,
+    /// The locked directory, and then those of [`Self::pin`].
+    pinned: Vec<PinnedDirectory>,
 }
 
 /// Why a data directory cannot be locked.
@@ -81,14 +82,24 @@ impl DirectoryLock {
         // lock itself is the flock, so the id need not be durable.
         file.set_len(0).map_err(fail)?;
         writeln!(file, "{}", std::process::id()).map_err(fail)?;
-        Ok(Self { _file: file, _directory: directory_handle, pinned })
+        Ok(Self { _file: file, _directory: directory_handle, pinned: vec![pinned] })
     }
 
-    /// Returns the path of the locked directory, if that now leads to another one. Internal.
+    /// Protects one more directory from later mounts, for as long as this lock is held. Internal.
+    ///
+    /// # Errors
+    /// If the directory cannot be opened.
+    #[doc(hidden)]
+    pub fn pin(&mut self, directory: &Path) -> io::Result<()> {
+        self.pinned.push(PinnedDirectory::new(directory)?);
+        Ok(())
+    }
+
+    /// Returns the path of the locked directory or a pinned one, if it no longer leads there. Internal.
     #[doc(hidden)]
     #[must_use]
     pub fn replaced_path(&self) -> Option<&Path> {
-        self.pinned.replaced_path()
+        self.pinned.iter().find_map(PinnedDirectory::replaced_path)
     }
 }
 

@@ -81,6 +81,8 @@ kinds! {
     DirectoryWaiting "directory_waiting" Critical "mount the node's disk and restart the node, or start the other replicas; if the disk is permanently lost, run `cluster recover-partitions`",
     #[doc(hidden)]
     OtherCluster "other_cluster" Critical "if this cluster's nodes have started without their disks, stop them, mount the disks and start them; otherwise correct the peer list of the nodes that the server log names",
+    #[doc(hidden)]
+    DirectoryReplaced "directory_replaced" Critical "restart that node on its registered directory, which a late mount may have hidden; do not run `cluster recover` while that directory exists",
     UnderMinIsr "under_min_isr" Critical "start or reconnect the nodes whose replicas are not in sync",
     ReplicaCorrupt "replica_corrupt" Critical "start the other replicas, or see the server log for how to repair this one",
     SegmentUnrepairable "segment_unrepairable" Critical "start the other replicas and check the free space; without an intact replica, restore the file that the server log names",

@@ -218,7 +218,10 @@ impl Shard {
                 Some(Impairment::DiskFull) | None => {}
             }
         }
-        self.controller.iter().for_each(|controller| controller.add_waiting_directories(conditions));
+        if let Some(controller) = &self.controller {
+            controller.add_waiting_directories(conditions);
+            controller.add_replaced_directories(context, conditions);
+        }
         // No replica may be left to report these partitions.
         let snapshot = &context.snapshot;
         for topic in snapshot.topics.values() {

@@ -429,6 +429,9 @@ impl Shard {
     }
 
     fn on_raft_message(&mut self, from: NodeId, group: RaftGroupId, message: Message) {
+        if group == RaftGroupId::METADATA {
+            self.with_controller(|host, context| host.check_peer_ids(context.node, from, &message));
+        }
         if self.context.driver.is_expired(group, &message) {
             return;
         }

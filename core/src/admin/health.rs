@@ -22,6 +22,7 @@ use super::request::Response;
 use super::{NodeView, State, certificates};
 use crate::conditions::{NodeState, STALE_ACLS};
 use crate::metadata::snapshot::{PartitionView, Snapshot};
+use crate::runtime::directory_watch::DirectoryWatch;
 use crate::shard::report::{MetadataReport, ReportScope};
 
 /// Maximum number of corrupt partitions named in a response. The reported count always includes all of them.
@@ -121,14 +122,23 @@ fn readiness(state: &State, replies: Option<&Replies>) -> Health {
         return health;
     };
     reasons.extend(unresponsive_shards(replies));
-    reasons.extend(no_leader_reason(&snapshot, replies));
     health.conditions = conditions(state, view, replies);
+    let replaced = Vec::from_iter(health.conditions.iter().filter(|one| one.is(Kind::DirectoryReplaced)));
+    // The general reason may advise a recovery, which would give up intact records.
+    reasons.extend(no_leader_reason(&snapshot, replies).filter(|_| replaced.is_empty()));
+    reasons.extend(replaced.into_iter().map(Condition::to_string));
     health.conditions.retain_topics(|_| !state.endpoint_security.is_enabled());
     // These kinds are among the reasons instead.
     let is_reason = |condition: &Condition| {
-        [Kind::NoController, Kind::ShardUnresponsive, Kind::ReplicaCorrupt, Kind::AclsStale]
-            .into_iter()
-            .any(|kind| condition.is(kind))
+        [
+            Kind::NoController,
+            Kind::DirectoryReplaced,
+            Kind::ShardUnresponsive,
+            Kind::ReplicaCorrupt,
+            Kind::AclsStale,
+        ]
+        .into_iter()
+        .any(|kind| condition.is(kind))
     };
     health.warnings =
         health.conditions.iter().filter(|condition| !is_reason(condition)).map(Condition::summary).collect();
@@ -247,6 +257,7 @@ fn conditions(state: &State, view: &NodeView, replies: &Replies) -> Conditions {
         store_url: view.store_url.as_deref(),
         shows_store_details: !state.endpoint_security.is_enabled(),
         has_stale_acls: state.endpoint_security.security.has_stale_acls(clock::boottime_ms),
+        is_directory_hidden: state.directories.get().is_some_and(DirectoryWatch::is_hidden_blocking),
     };
     let mut node_conditions = node.conditions();
     for warning in expiring_certificates(state) {

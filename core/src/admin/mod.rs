@@ -66,6 +66,7 @@ use self::request::{GetRequest, Response};
 use crate::client_metrics::ClientMetrics;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
+use crate::runtime::directory_watch::DirectoryWatch;
 use crate::runtime::pump::MailboxItem;
 
 /// Maximum size of a request head (the request line and the headers), in bytes.
@@ -116,6 +117,7 @@ struct State {
     endpoint_security: EndpointSecurity,
     /// Empty until the shards run.
     view: OnceLock<NodeView>,
+    directories: OnceLock<DirectoryWatch>,
     /// Whether client connections are accepted.
     is_accepting_clients: AtomicBool,
     /// Whether all replicas on this node have been in sync at some point since startup.
@@ -130,6 +132,7 @@ impl State {
             started_ms,
             endpoint_security,
             view: OnceLock::new(),
+            directories: OnceLock::new(),
             is_accepting_clients: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
@@ -217,6 +220,11 @@ impl AdminEndpoint {
     pub fn set_running(&self, view: NodeView) {
         let first = self.state.view.set(view).is_ok();
         debug_assert!(first, "set_running() must be called only once");
+    }
+
+    /// Makes the health reports check the node's directories. Only the first call counts.
+    pub(crate) fn set_directories(&self, directories: DirectoryWatch) {
+        _ = self.state.directories.set(directories);
     }
 
     /// Records that client connections are accepted.

@@ -28,6 +28,7 @@ use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
 use crate::metrics::security::ConnectionGuard;
+use crate::runtime::directory_watch::DirectoryWatch;
 use crate::runtime::password_thread::PasswordThread;
 use crate::runtime::peers::NodeProbe;
 use crate::runtime::router::Router;
@@ -71,6 +72,8 @@ pub struct HandlerContext {
     pub password_thread: Option<Rc<PasswordThread>>,
     /// The data directory, for DescribeLogDirs.
     pub data_dir: PathBuf,
+    /// Checks the node's directories for health reports.
+    pub(crate) directories: DirectoryWatch,
     /// The settings of the object store.
     pub store: Option<chronik_wal_remote::StoreSettings>,
     /// The node's mirror threads.

@@ -13,7 +13,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -35,7 +34,6 @@ use uuid::Uuid;
 
 use super::heap::Trimmer;
 use super::start::StartError;
-use crate::conditions::IS_DIRECTORY_HIDDEN;
 use crate::config::server::ServerConfig;
 use crate::config::server::mirrors::parse_mirror_sources;
 use crate::metadata::freshness::Freshness;
@@ -157,7 +155,6 @@ impl NoticeHandler<'_> {
                 Err(RecvTimeoutError::Timeout) => {
                     sampler.sample(Instant::now());
                     start_needed_threads();
-                    report_hidden_directory(self.locks);
                     if trim_checked_at.elapsed() < TRIM_CHECK_INTERVAL {
                         continue;
                     }
@@ -220,18 +217,6 @@ impl NoticeHandler<'_> {
 /// Returns the path of a locked directory over which a disk has been mounted, or from which one has been unmounted.
 pub(super) fn replaced_path(locks: &[DirectoryLock]) -> Option<&Path> {
     locks.iter().find_map(DirectoryLock::replaced_path)
-}
-
-fn report_hidden_directory(locks: &[DirectoryLock]) {
-    let path = replaced_path(locks);
-    let was_hidden = IS_DIRECTORY_HIDDEN.swap(path.is_some(), Ordering::Relaxed);
-    if let Some(path) = path.filter(|_| !was_hidden) {
-        tracing::warn!(
-            path = %path.display(),
-            "this path has become another directory since the node started, as after a mount. The node keeps using the \
-             earlier directory, and would not find it after a restart"
-        );
-    }
 }
 
 /// The client ports, and everything needed to serve them.

@@ -43,6 +43,7 @@ use chronik_net::acceptor::{AcceptorStats, ConnectionLimits, ReservedPort};
 use chronik_net::peer::listener::serve_port;
 use chronik_net::rt::executor::ShardsError;
 use chronik_net::rt::signal;
+use chronik_wal::lock::DirectoryLock;
 
 use self::accept_clients::{ClientPorts, NoticeHandler, replaced_path};
 use self::mailbox::{NodeMailboxes, ShardMailbox};
@@ -51,6 +52,7 @@ use self::start::{OpenedNode, StartError};
 use self::watchdog::Watchdog;
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
+use crate::runtime::directory_watch::DirectoryWatch;
 #[doc(hidden)]
 pub use crate::runtime::peers::Notice;
 use crate::security::connection_rate::ConnectionRates;
@@ -67,9 +69,10 @@ pub fn run(config: &ServerConfig) -> Result<(), StartError> {
 
 fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError> {
     // Helper threads may outlive this function, and must not reach a disk that has been mounted meanwhile.
-    let locks = ManuallyDrop::new(std::mem::take(&mut opened.locks));
+    let locks = ManuallyDrop::new(Arc::<[DirectoryLock]>::from(std::mem::take(&mut opened.locks)));
+    let directories = DirectoryWatch::start(&locks).map_err(StartError::Admin)?;
     let (notice_sender, inbox) = mpsc::channel();
-    let shared = SharedState::new(opened.snapshot.clone());
+    let shared = SharedState::new(opened.snapshot.clone(), directories);
     let shards = RunningShards::start(config, &mut opened, &shared, &notice_sender)?;
     // ORDER: accept peer connections only after every shard is ready to receive their messages.
     let (peer_port, network) = opened.network.take().unzip();
@@ -92,6 +95,7 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
     let client_ports = client_ports(&mut opened, &shared, &shards, view.acceptor.clone());
     let OpenedNode { admin, console, registry, registry_port, local_admin_sockets, disk, metrics, .. } =
         opened;
+    admin.set_directories(shared.directories.clone());
     admin.set_running(view);
     let senders =
         shards.mailboxes.iter().map(|mailbox| Box::new(ShardMailbox(mailbox.clone())) as _).collect();

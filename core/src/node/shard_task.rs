@@ -40,6 +40,7 @@ use crate::handlers::service::BrokerService;
 use crate::handlers::telemetry::Telemetry;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
+use crate::runtime::directory_watch::DirectoryWatch;
 use crate::runtime::helpers::{JobQueues, start_threads};
 use crate::runtime::password_thread::PasswordThread;
 use crate::runtime::peers::{Notice, PeerNetwork, Peers};
@@ -83,6 +84,8 @@ pub struct ShardTask {
     pub disk: Arc<dyn Disk>,
     /// The shard's counters for the I/O scheduler.
     pub(crate) load: SharedLoad,
+    /// Checks the node's directories for health reports.
+    pub(crate) directories: DirectoryWatch,
     /// The object store.
     pub store: Option<Arc<Store>>,
     /// The settings of the object store.
@@ -134,6 +137,7 @@ impl ShardTask {
             memory,
             disk,
             load,
+            directories,
             store,
             store_settings,
             mirrors,
@@ -171,6 +175,7 @@ impl ShardTask {
 
         let (network, peer_sockets) = network.unzip();
         let peers = Peers::start(router.clone(), network, notices, &first_snapshot);
+        peers.set_shard(&shard);
         peers.enable_connection_moves(&senders);
         let has_sasl_plain = security
             .gates
@@ -202,6 +207,7 @@ impl ShardTask {
             registry: registry.clone(),
             telemetry: Telemetry::new(client_metrics),
             data_dir: params.data_dir.clone(),
+            directories,
         });
         peers.set_relay_handler(crate::handlers::relay::request_handler(&context));
         let connection_limits = connection_config(config, params.shard_count, &memory);

@@ -21,6 +21,7 @@ use super::{cores, dsync};
 use crate::client_metrics::ClientMetrics;
 use crate::config::server::ServerConfig;
 use crate::metadata::snapshot::Snapshot;
+use crate::runtime::directory_watch::DirectoryWatch;
 use crate::runtime::peers::Notice;
 use crate::runtime::pump::{MailboxItem, ShutdownProgress};
 
@@ -41,16 +42,18 @@ pub(super) struct SharedState {
     pub(super) history: Arc<History>,
     pub(super) balancer: Arc<chronik_core_balancer::Service>,
     pub(super) client_metrics: Arc<ClientMetrics>,
+    pub(super) directories: DirectoryWatch,
 }
 
 impl SharedState {
-    pub(super) fn new(snapshot: Arc<Snapshot>) -> Self {
+    pub(super) fn new(snapshot: Arc<Snapshot>, directories: DirectoryWatch) -> Self {
         Self {
             snapshot: Arc::new(ArcSwap::new(snapshot)),
             mirrors: Arc::default(),
             history: Arc::default(),
             balancer: Arc::default(),
             client_metrics: Arc::default(),
+            directories,
         }
     }
 }
@@ -110,6 +113,7 @@ impl RunningShards {
                 security: opened.security.clone(),
                 memory: opened.memory,
                 disk: opened.disk.clone(),
+                directories: shared.directories.clone(),
                 store: opened.store.clone(),
                 store_settings: config.store.as_ref().map(|store| store.settings.clone()),
                 mirrors: shared.mirrors.clone(),

@@ -22,14 +22,14 @@ use chronik_net::rt::preflight::{self, PreflightError};
 use chronik_net_client::local_admin::AdminAdvertisements;
 use chronik_security::tls::is_for_host;
 use chronik_text::file::{self, Latin1};
-use chronik_wal::disk::{Disk, OsDisk};
+use chronik_wal::disk::{Disk, OsDisk, PinnedPath, create_dirs_durably};
 use chronik_wal::identity::{
     Identity, IdentityError, identity_path, new_directory_id, reject_kafka_directory,
 };
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FilesError, PoolLimits};
 use chronik_wal::reshard::ReshardError;
-use chronik_wal::shard_wal::WalConfig;
+use chronik_wal::shard_wal::{PARTITIONS, WalConfig};
 use chronik_wal::types::ShardId;
 use chronik_wal_remote::Store;
 use chronik_wal_scheduler::{IoScheduler, ScheduledDisk};
@@ -278,7 +278,15 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     let identity = data::reshard_if_needed(&*disk, &setup, identity)?;
     let registration = own_registration(config, &identity, &listeners, raft.as_ref());
     let (advertised, incarnation) = (registration.raft.clone(), registration.incarnation);
+    // ORDER: pin after resharding, which replaces `wal`, and before the recovery reads anything. A missing directory is
+    // created only after the recovery's checks, because the operator may have to put it back.
+    let (existing, missing): (Vec<_>, Vec<_>) =
+        [identity.wal_root(&config.data_dir).join("wal"), config.data_dir.join(PARTITIONS)]
+            .into_iter()
+            .partition(|path| PinnedPath::new(path).is_dir());
+    pin_subdirectories(&mut locks[0], existing)?;
     let shards = data::open_shards(&*disk, &setup, &identity, registration)?;
+    pin_subdirectories(&mut locks[0], missing)?;
     let snapshot = shards[0].snapshot.clone();
     let identity = mark_store_use(config, identity, &snapshot, &*disk)?;
     let metrics = shards.iter().map(|start| start.seed.metrics.clone()).collect();
@@ -314,6 +322,15 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
         locks,
         metrics,
     })
+}
+
+/// Keeps the node in these directories if a disk is mounted on one of them later. Creates those that are missing.
+fn pin_subdirectories(lock: &mut DirectoryLock, paths: Vec<PathBuf>) -> Result<(), StartError> {
+    for path in paths {
+        let pinned = create_dirs_durably(&OsDisk, &path).and_then(|()| lock.pin(&path));
+        pinned.map_err(|source| PreflightError::NotWritable { path, source })?;
+    }
+    Ok(())
 }
 
 /// Records in `meta.properties` whether the logs may get entries of tiered storage, so that an older release

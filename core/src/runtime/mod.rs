@@ -5,6 +5,7 @@
 //! on the shard's own thread and makes no decisions. `job_thread.rs` runs slow work of the handlers on another
 //! thread. `helpers.rs` runs the shard's jobs, whose disk I/O [`chronik_wal_scheduler`] paces.
 
+pub(crate) mod directory_watch;
 pub(crate) mod helpers;
 pub(crate) mod job_thread;
 pub mod password_thread;

@@ -139,4 +139,5 @@ fn systemd_unit_sets_required_limits() {
     let Some(Command::Start(start)) = cli.command else { panic!("{:?}", cli.command) };
     assert_eq!(start.config, Some(PathBuf::from("/etc/chronik/node.toml")));
     assert_eq!(value("ReadWritePaths"), value("WorkingDirectory"));
+    assert_eq!(value("RequiresMountsFor"), format!("{0} {0}/data {0}/wal", value("WorkingDirectory")));
 }

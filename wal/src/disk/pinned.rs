@@ -46,10 +46,14 @@ impl PinnedDirectory {
         Ok(Self(directory))
     }
 
-    /// Returns the directory's path, if that now leads to another directory.
+    /// Returns the directory's path, if that now leads to another directory or to none, as after a mount above it.
     pub(crate) fn replaced_path(&self) -> Option<&Path> {
-        let (pinned, named) = (self.0.handle.metadata().ok()?, self.0.path.metadata().ok()?);
-        ((pinned.dev(), pinned.ino()) != (named.dev(), named.ino())).then_some(self.0.path.as_path())
+        let pinned = self.0.handle.metadata().ok()?;
+        let is_replaced = match self.0.path.metadata() {
+            Ok(named) => (pinned.dev(), pinned.ino()) != (named.dev(), named.ino()),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        is_replaced.then_some(self.0.path.as_path())
     }
 }
 
@@ -121,6 +125,7 @@ mod tests {
         let id = FileId::of_path(&path.join("written")).unwrap();
         assert_eq!(pinned.replaced_path(), None);
         fs::rename(&path, &hidden).unwrap();
+        assert_eq!(pinned.replaced_path(), Some(path.as_path()));
         create("mounted");
         assert_eq!(pinned.replaced_path(), Some(path.as_path()));
 

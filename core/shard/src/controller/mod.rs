@@ -17,6 +17,7 @@
 //! - `periodic.rs`: background tasks
 //! - `formation.rs`: forming or joining Raft group 0
 //! - `registration.rs`: registering this node as a broker
+//! - `replaced_directories.rs`: naming the nodes whose data directories are not the registered ones
 //! - `inspections.rs`, `takeover.rs`: requests that need the replicas' own reports
 //! - `leaders.rs`: partition leaders and node reachability
 //! - `store.rs`: tiered storage and restores
@@ -38,6 +39,7 @@ mod producer_ids;
 mod proposals;
 pub mod quorum;
 pub mod registration;
+mod replaced_directories;
 mod requests;
 mod response_cache;
 mod state;
@@ -66,6 +68,7 @@ use self::elections::Elections;
 use self::forward::Forwards;
 use self::leaders::KnownLeaders;
 use self::registration::Registration;
+use self::replaced_directories::ReplacedDirectories;
 use self::response_cache::ResponseCache;
 use super::message::Call;
 use crate::controller::proposals::PendingPlan;
@@ -110,6 +113,7 @@ pub struct ControllerHost {
     inspections: BTreeMap<u64, inspections::Inspection>,
     /// The nodes whose empty directories were last refused, each with the partitions that need its registered one.
     waiting_directories: BTreeMap<NodeId, Vec<PartitionKey>>,
+    replaced_directories: ReplacedDirectories,
     response_cache: ResponseCache,
     producer_ids: ProducerIds,
     producer_id_waiters: VecDeque<(Call, u64)>,
@@ -166,6 +170,7 @@ impl ControllerHost {
             unproposed_plans: VecDeque::new(),
             inspections: BTreeMap::new(),
             waiting_directories: BTreeMap::new(),
+            replaced_directories: ReplacedDirectories::default(),
             response_cache: ResponseCache::default(),
             producer_ids: ProducerIds::default(),
             producer_id_waiters: VecDeque::new(),

@@ -3,6 +3,7 @@
 //!
 //! Shard 0 only. The node counts as registered only when its own metadata state contains the registration.
 
+use chronik_core_health::Conditions;
 use chronik_net_codec::tags;
 use chronik_wal::types::{NodeId, RaftGroupId};
 use kafka_protocol::ResponseError;
@@ -119,6 +120,9 @@ impl ControllerHost {
             "the metadata quorum has no leader; clients are accepted once a majority of its nodes can reach \
              each other"
         );
+        let mut conditions = Conditions::default();
+        self.add_replaced_directories(context, &mut conditions);
+        conditions.iter().for_each(|condition| tracing::warn!("{condition}"));
     }
 
     /// Handles another node's report that this node was removed from the cluster.

@@ -43,6 +43,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
         }));
         shards.push(*totals);
     }
+    let is_directory_hidden = context.directories.is_hidden().await;
     let (snapshot, store_url) =
         (context.router.snapshot(), context.store.as_ref().map(|store| store.url.to_string()));
     let state = NodeState {
@@ -54,6 +55,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
         store_url: store_url.as_deref(),
         shows_store_details: !access.is_acl_enabled(),
         has_stale_acls: context.security.has_stale_acls(clock::boottime_ms),
+        is_directory_hidden,
     };
     report.conditions = state.conditions();
     context.node_probe.add_conditions(&mut report.conditions);

@@ -88,6 +88,7 @@ impl Harness {
             history: Arc::default(),
             telemetry: Default::default(),
             data_dir: "".into(),
+            directories: Default::default(),
         };
         let address = "127.0.0.1:1".parse().unwrap();
         let info = ConnectionInfo { id: 1, peer: address, local: address, listener: LISTENER.into() };

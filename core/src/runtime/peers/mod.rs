@@ -58,9 +58,9 @@ use crate::metadata::command::KAFKA_4_4_USED;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::pump::MailboxItem;
 use crate::runtime::router::{Inbound, Router};
-use crate::shard::Event;
 use crate::shard::message::{Message, PeerMessage, PeerOut};
 use crate::shard::report::{IncomingReport, LinkReport};
+use crate::shard::{Event, Shard};
 
 thread_local! {
     /// Rate limit for each shard's warnings about full send queues.
@@ -203,6 +203,8 @@ pub struct Peers {
     stats: Cell<PeerStats>,
     /// The handler of the requests of consoles.
     serve: OnceCell<relay::RelayHandler>,
+    /// This thread's shard. Used only for [`Shard::record_handshake`].
+    own_shard: RefCell<Weak<RefCell<Shard>>>,
 }
 
 impl Peers {
@@ -230,6 +232,7 @@ impl Peers {
             applied_snapshot: RefCell::default(),
             stats: Cell::default(),
             serve: OnceCell::new(),
+            own_shard: RefCell::default(),
         });
         if let Some(network) = &peers.network {
             let sink = Rc::new(Sink { peers: peers.weak_self.clone() });
@@ -404,6 +407,25 @@ impl Peers {
         }
     }
 
+    /// Sets the shard that learns the outcome of handshakes.
+    pub(crate) fn set_shard(&self, shard: &Rc<RefCell<Shard>>) {
+        *self.own_shard.borrow_mut() = Rc::downgrade(shard);
+    }
+
+    /// Passes on whose data directory a connection's event has refused, if any. Runs in the connection's task.
+    fn record_handshake(&self, node: NodeId, event: &LinkEvent) {
+        let refusal = match event {
+            LinkEvent::Down { reason: DownReason::RefusedByUs(rejection), .. } => Some((node, rejection)),
+            LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } => {
+                Some((self.router.snapshot().node, rejection))
+            }
+            _ => None,
+        };
+        let refusal = refusal.filter(|(_, rejection)| rejection.code == RejectionCode::Directory);
+        let Some(shard) = self.own_shard.borrow().upgrade() else { return };
+        shard.borrow_mut().record_handshake(node, refusal.map(|(refused_node, _)| refused_node));
+    }
+
     /// Records a connection's event, and acts if it shows that this node was removed from the cluster or replaced.
     fn check_admission(&self, node: NodeId, event: &LinkEvent) {
         let response = match event {
@@ -452,6 +474,7 @@ impl Peers {
                 }
             }
             if peers.shard == ShardId(0) {
+                peers.record_handshake(node, &event);
                 peers.check_admission(node, &event);
             }
             if let LinkEvent::Up(peer) = &event {

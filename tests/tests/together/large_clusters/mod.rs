@@ -3,6 +3,7 @@
 
 mod departures;
 mod given_up;
+mod late_mounts;
 mod recovered_transactions;
 mod recoveries;
 mod repairs;

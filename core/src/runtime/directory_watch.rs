@@ -1,0 +1,105 @@
+//! Checks whether the paths of a node's directories still lead to the directories that it uses: for each health report,
+//! and once a second for the server log. The checks run on a thread of their own, because they block on a hung disk.
+//!
+//! Invariant: a report gets the result of a check that began after its request, unless the thread is stuck. It then gets
+//! the previous result.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TryRecvError};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use chronik_net::rt::executor::sleep;
+use chronik_wal::lock::DirectoryLock;
+
+/// Interval between the checks that nobody has requested.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum time that a report waits for its check.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Interval at which a shard's task looks for the result, because no other thread may wake it.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Maximum number of queued requests. Only a stuck thread has that many, so further reports do not wait.
+const REQUESTS_MAX: usize = 64;
+
+/// The thread drops a request when its check is complete.
+type CheckRequest = Sender<()>;
+
+/// A handle of the thread. The default one watches nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DirectoryWatch {
+    requests: Option<SyncSender<CheckRequest>>,
+    is_hidden: Arc<AtomicBool>,
+}
+
+impl DirectoryWatch {
+    /// Starts the thread, which ends when the locks or all handles are dropped.
+    pub(crate) fn start(locks: &Arc<[DirectoryLock]>) -> io::Result<Self> {
+        let (requests, inbox) = mpsc::sync_channel(REQUESTS_MAX);
+        let watch = Self { requests: Some(requests), is_hidden: Arc::default() };
+        let (locks, is_hidden) = (Arc::downgrade(locks), watch.is_hidden.clone());
+        let thread = std::thread::Builder::new().name("directories".to_owned());
+        thread.spawn(move || run_checks(&locks, &inbox, &is_hidden))?;
+        Ok(watch)
+    }
+
+    /// Returns whether a mount or a move has hidden a directory. For a shard's task.
+    pub(crate) async fn is_hidden(&self) -> bool {
+        let (check, started_at) = (self.request_check(), Instant::now());
+        while check.try_recv() == Err(TryRecvError::Empty) && started_at.elapsed() < CHECK_TIMEOUT {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.is_hidden.load(Ordering::Acquire)
+    }
+
+    /// Like [`Self::is_hidden`], for any other thread.
+    pub(crate) fn is_hidden_blocking(&self) -> bool {
+        _ = self.request_check().recv_timeout(CHECK_TIMEOUT);
+        self.is_hidden.load(Ordering::Acquire)
+    }
+
+    /// Returns a channel that disconnects when there is nothing more to wait for.
+    fn request_check(&self) -> Receiver<()> {
+        let (request, check) = mpsc::channel();
+        if let Some(requests) = &self.requests {
+            _ = requests.try_send(request);
+        }
+        check
+    }
+}
+
+fn run_checks(locks: &Weak<[DirectoryLock]>, inbox: &Receiver<CheckRequest>, is_hidden: &AtomicBool) {
+    loop {
+        let request = inbox.recv_timeout(CHECK_INTERVAL);
+        if matches!(request, Err(RecvTimeoutError::Disconnected)) {
+            return;
+        }
+        let Some(locks) = locks.upgrade() else { return };
+        let path = locks.iter().find_map(DirectoryLock::replaced_path);
+        let was_hidden = is_hidden.swap(path.is_some(), Ordering::Release);
+        drop(request);
+        if let Some(path) = path.filter(|_| !was_hidden) {
+            tracing::warn!(
+                path = %path.display(),
+                "this path has become another directory since the node started, as after a mount. The node keeps using the \
+                 earlier directory, and would not find it after a restart"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_gets_the_previous_result_while_the_thread_is_stuck() {
+        let (requests, _inbox) = mpsc::sync_channel(1);
+        let watch = DirectoryWatch { requests: Some(requests), is_hidden: Arc::new(AtomicBool::new(true)) };
+        assert!(watch.is_hidden_blocking());
+        assert_eq!(watch.request_check().try_recv(), Err(TryRecvError::Disconnected), "the queue is full");
+    }
+}

@@ -1,0 +1,87 @@
+//! A disk is mounted after its node has started. Renaming a directory hides it as a mount would.
+
+use super::*;
+
+#[test]
+fn the_first_health_report_after_a_mount_has_it_and_the_new_disk_stays_untouched() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("hidden-directories");
+    cluster.create_on_nodes("t", &[&[4]], &SMALL_SEGMENTS);
+    let (data_dir, hidden) = (cluster.data_dir(4), cluster.directory().join("hidden"));
+    let is_reported =
+        |cluster: &Cluster| cluster.health(4).unwrap().body.to_string().contains("directory_hidden");
+    for path in [data_dir.join("data"), data_dir.join("wal"), data_dir] {
+        fs::rename(&path, &hidden).unwrap();
+        assert!(is_reported(&cluster), "{} is missing", path.display());
+        fs::create_dir(&path).unwrap();
+        cluster.fill("t", 0, 3, 600_000);
+        assert!(is_reported(&cluster), "{} is another directory", path.display());
+        // This fails unless the directory is still empty.
+        fs::rename(&hidden, &path).unwrap();
+        assert!(!is_reported(&cluster));
+
+        fs::rename(&path, &hidden).unwrap();
+        let (code, problems) = cluster.try_command("cluster health");
+        assert!(code == Some(1) && problems.contains("node 4 would not find its data"), "{problems}");
+        fs::rename(&hidden, &path).unwrap();
+    }
+    cluster.stop(4);
+    cluster.restart(4);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 9);
+}
+
+#[test]
+fn nodes_on_replaced_directories_are_named_while_there_is_no_active_controller() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("replaced-directories");
+    cluster.allow_in_log("its data directory is empty");
+    cluster.allow_in_log("is registered with data directory");
+    cluster.create_on_nodes("t", &[&[1, 4, 5]], &[]);
+    cluster.fill("t", 0, 10, 100);
+    let other_directory = |cluster: &Cluster, node: i32| cluster.directory().join(format!("disk{node}"));
+    for node in 1..=3 {
+        cluster.stop(node);
+        fs::rename(cluster.data_dir(node), other_directory(&cluster, node)).unwrap();
+        cluster.restart(node);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+    }
+    let swap_directories = |cluster: &mut Cluster| {
+        (1..=3).for_each(|node| cluster.kill(node));
+        for node in 1..=3 {
+            let aside = cluster.directory().join("aside");
+            fs::rename(cluster.data_dir(node), &aside).unwrap();
+            fs::rename(other_directory(cluster, node), cluster.data_dir(node)).unwrap();
+            fs::rename(&aside, other_directory(cluster, node)).unwrap();
+            cluster.spawn(node);
+        }
+    };
+
+    // Nodes 4 and 5 are still registered, and refuse the others.
+    swap_directories(&mut cluster);
+    wait_until_named(&mut cluster);
+
+    // Now every node accepts every other, and node 1's own metadata knows of no replacement.
+    (1..=5).for_each(|node| cluster.kill(node));
+    let log_bytes = [1, 4].map(|node| (node, cluster.log(node).len()));
+    (1..=5).for_each(|node| cluster.spawn(node));
+    wait_until_named(&mut cluster);
+    cluster.wait("the server logs name the cause", FORMATION_TIMEOUT, |cluster| {
+        log_bytes.iter().all(|(node, bytes)| cluster.log(*node)[*bytes..].contains("node 1 cannot vote"))
+    });
+
+    swap_directories(&mut cluster);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 10);
+}
+
+fn wait_until_named(cluster: &mut Cluster) {
+    for (reporter, node) in [(1, 1), (4, 1), (4, 2), (4, 3)] {
+        let cause = format!("node {node} cannot vote");
+        cluster.wait(&format!("node {reporter} reports: {cause}"), FORMATION_TIMEOUT, |cluster| {
+            let reasons = cluster.health(reporter).map(|health| health.reasons().concat());
+            reasons.is_some_and(|reasons| reasons.contains(&cause) && !reasons.contains("--unsafe"))
+        });
+    }
+    wait_for_problem(cluster, "node 3 cannot vote");
+}
