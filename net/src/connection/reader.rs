@@ -138,9 +138,14 @@ impl<'a, S: Service> Reader<'a, S> {
         Ok(())
     }
 
-    /// Polls until one receive succeeds or the connection must close.
+    /// Polls until one receive succeeds, the connection must wait for memory, or it must close.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         if self.shared.close_mode().is_some() {
+            return Poll::Ready(Ok(()));
+        }
+        // The budget may have run out while this connection waited for its client. Without this check, every idle
+        // connection could allocate a frame buffer. The read loop then waits for memory.
+        if !self.may_read() {
             return Poll::Ready(Ok(()));
         }
         if self.receive_direct()? {
@@ -293,11 +298,14 @@ impl<'a, S: Service> Reader<'a, S> {
         or(close_requested, timeout).await;
     }
 
-    async fn wait_for_memory(&self) {
+    /// Whether the request budget allows a receive. This may grant the connection the overdraft.
+    fn may_read(&self) -> bool {
         let is_within_frame = self.buffered_input.frame_reader.is_within_frame();
-        while !self.shared.request_budget.try_admit_read(self.shared.info.id, is_within_frame)
-            && self.shared.close_mode().is_none()
-        {
+        self.shared.request_budget.try_admit_read(self.shared.info.id, is_within_frame)
+    }
+
+    async fn wait_for_memory(&self) {
+        while !self.may_read() && self.shared.close_mode().is_none() {
             self.shared.request_budget.add_waiter(&self.shared.reader_wakeup);
             self.shared.reader_wakeup.wait().await;
         }

@@ -236,6 +236,38 @@ fn the_memory_of_the_shard_is_bounded_and_reading_resumes() {
 }
 
 #[test]
+fn idle_connections_that_begin_large_frames_together_stay_within_the_budget() {
+    let config = ConnectionConfig { shard_request_bytes_max: 3 << 20, ..ConnectionConfig::default() };
+    let server = Server::start(config);
+    let payload = vec![kind::ECHO; 1 << 20];
+    let wire = framed(&payload);
+    let mut clients: Vec<_> = (0..32).map(|_| server.client()).collect();
+    // After a response, the connection waits for its client, not for memory.
+    for client in &mut clients {
+        send(client, b"e");
+        receive(client);
+    }
+    for client in &mut clients {
+        client.write_all(&wire[..100]).unwrap();
+    }
+    server.wait_for_stats("the budget is exhausted", |stats| {
+        stats.request_bytes >= config.shard_request_bytes_max
+    });
+    std::thread::sleep(Duration::from_millis(100));
+    let held_bytes = server.stats().request_bytes;
+    assert!(held_bytes <= config.shard_request_bytes_max + 2 * payload.len(), "{held_bytes} bytes held");
+    std::thread::scope(|scope| {
+        for mut client in clients {
+            let (rest, payload) = (&wire[100..], &payload);
+            scope.spawn(move || {
+                client.write_all(rest).unwrap();
+                assert!(receive(&mut client) == *payload);
+            });
+        }
+    });
+}
+
+#[test]
 fn idle_connections_and_half_frames_are_closed_and_busy_ones_are_not() {
     let config = ConnectionConfig { idle_ms: 2_000, ..ConnectionConfig::default() };
     let server = Server::start(config);
