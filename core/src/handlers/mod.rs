@@ -21,6 +21,7 @@ pub(crate) mod data;
 pub mod dispatch;
 pub mod gather;
 pub mod groups;
+mod pacer;
 pub(crate) mod quotas;
 pub(crate) mod relay;
 pub mod service;

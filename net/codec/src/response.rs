@@ -13,7 +13,7 @@ use super::fetch_response::FetchResponse;
 use super::header::RequestHeader;
 use super::modern::ModernResponse;
 use super::produce::ProduceResponse;
-use super::writer::{EncodeError, ResponseFrame};
+use super::writer::{EncodeError, ResponseFrame, Writer};
 use super::{create_topics, kafka_4_4, txn_offsets_by_id};
 
 macro_rules! responses {
@@ -176,7 +176,8 @@ pub fn encode_response(header: &RequestHeader, response: Response) -> Result<Res
     encode_body(header, response)
 }
 
-/// Like [`encode_response`], but calls `pause` between the parts of a response that may describe thousands of topics. Internal.
+/// Like [`encode_response`], but calls `pause` between the parts of a response that may describe thousands of topics or
+/// groups. Internal.
 ///
 /// # Errors
 /// If the response cannot be encoded in the request's version.
@@ -187,18 +188,39 @@ pub async fn encode_response_in_steps(
     pause: impl AsyncFn(),
 ) -> Result<ResponseFrame, EncodeError> {
     const RESOURCES_PER_STEP: usize = 64;
-    let configs = match response {
-        Response::DescribeConfigs(configs) if header.api == crate::ApiKey::DescribeConfigs => configs,
-        other => return encode_response(header, other),
-    };
+    const GROUPS_PER_STEP: usize = 1_024;
+    match response {
+        Response::DescribeConfigs(configs) if header.api == ApiKey::DescribeConfigs => {
+            let mut writer = header.response_writer(0);
+            writer.i32(configs.throttle_time_ms);
+            finish_with_array(header, writer, configs.results, RESOURCES_PER_STEP, pause).await
+        }
+        Response::ListGroups(list) if header.api == ApiKey::ListGroups => {
+            let mut writer = header.response_writer(0);
+            if header.api_version >= 1 {
+                writer.i32(list.throttle_time_ms);
+            }
+            writer.i16(list.error_code);
+            finish_with_array(header, writer, list.groups, GROUPS_PER_STEP, pause).await
+        }
+        other => encode_response(header, other),
+    }
+}
+
+/// Writes the array that is the last field of a response.
+async fn finish_with_array<M: Encodable>(
+    header: &RequestHeader,
+    mut writer: Writer,
+    elements: Vec<M>,
+    elements_per_step: usize,
+    pause: impl AsyncFn(),
+) -> Result<ResponseFrame, EncodeError> {
     let (api, version) = (header.api.name(), header.api_version);
-    let mut writer = header.response_writer(0);
-    writer.i32(configs.throttle_time_ms);
-    writer.length(configs.results.len());
-    for (count, result) in (1..).zip(configs.results) {
-        let encoded = result.encode(writer.buffer_mut(), version);
+    writer.length(elements.len());
+    for (count, element) in (1_usize..).zip(elements) {
+        let encoded = element.encode(writer.buffer_mut(), version);
         encoded.map_err(|error| EncodeError::Refused { api, version, reason: error.to_string() })?;
-        if count % RESOURCES_PER_STEP == 0 {
+        if count.is_multiple_of(elements_per_step) {
             pause().await;
         }
     }

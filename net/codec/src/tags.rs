@@ -62,6 +62,11 @@ pub const RECOVERY: i32 = DRAINING + 11;
 #[doc(hidden)]
 pub const PLANNED_FACTOR: i32 = DRAINING + 12;
 
+/// The tag of a page of ListGroups, which never leaves the node. In a request to a coordinator, the field has the lowest
+/// group id to return. In the response, it has the id with which the next page begins, if there is one. Internal.
+#[doc(hidden)]
+pub const GROUP_PAGE: i32 = DRAINING + 13;
+
 /// Encodes the value of the [`DRAINING`] or [`REGISTRY`] field in a request.
 pub fn encode_draining_flag(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()

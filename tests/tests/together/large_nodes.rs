@@ -29,6 +29,35 @@ fn produce_together(connection: &mut Connection, partition: i32, batches: [(&str
 }
 
 #[test]
+fn groups_that_fill_several_pages_are_listed_in_order_and_filtered() {
+    use chronik_net::codec::messages::{ListGroupsRequest, ListGroupsResponse};
+    use chronik_tests::topics::str_bytes;
+    use chronik_tests::web::commit_offset;
+
+    let _machine = lock::machine_shared();
+    let options = Options::default().kafka("offsets.topic.num.partitions", "2");
+    let broker = Broker::start_with("group-pages", options);
+    let mut connection = broker.connect();
+    create(&mut connection, "t", 1, &[]);
+    find_coordinator(&mut connection, 0, "g");
+    let ids = Vec::from_iter((0..200).map(|number| format!("g{number:03}")));
+    for id in &ids {
+        let commit = || commit_offset(&mut connection, id, "t", 1);
+        eventually("the offset is committed", Duration::from_secs(30), commit);
+    }
+    let mut list = |state: &str, kind: &str| {
+        let request = ListGroupsRequest::default()
+            .with_states_filter(vec![str_bytes(state)])
+            .with_types_filter(vec![str_bytes(kind)]);
+        let response: ListGroupsResponse = connection.request(ApiKey::ListGroups, 5, &request).unwrap();
+        assert_eq!(response.error_code, 0);
+        Vec::from_iter(response.groups.iter().map(|group| group.group_id.to_string()))
+    };
+    assert_eq!(list(" EMPTY", "Classic"), ids);
+    assert!(list("Stable", "classic").is_empty() && list("Empty", "consumer").is_empty());
+}
+
+#[test]
 fn small_batches_in_large_requests_stay_within_the_memory() {
     let _machine = lock::machine_shared();
     let options = Options::default().shards(SHARDS as u16).argument(&format!("--memory={MEMORY_MIB}MiB"));

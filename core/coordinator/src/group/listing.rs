@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use bytes::Bytes;
+use chronik_net_codec::tags;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
@@ -26,16 +28,29 @@ use crate::api::{AppendError, GroupResponse};
 pub(crate) const GROUP_TYPE: &str = "classic";
 /// First DescribeGroups version that returns GROUP_ID_NOT_FOUND for a missing group (KIP-1043).
 const VERSION_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
+/// Number of classic groups, and of other groups, in a page of ListGroups. The first page is short, because all
+/// coordinators of a shard build theirs in the same step.
+const FIRST_PAGE_GROUPS: usize = 64;
+const PAGE_GROUPS: usize = 1_024;
 
 impl GroupCoordinator {
+    /// Lists one page of the groups if the request has the field [`tags::GROUP_PAGE`], and otherwise all of them.
     pub(crate) fn list_groups(&mut self, waiter: Waiter, request: &ListGroupsRequest) {
         let [states, types] = [&request.states_filter, &request.types_filter]
             .map(|filter| filter.iter().map(|name| name.trim().to_lowercase()).collect::<BTreeSet<_>>());
         let matches_filter = |filter: &BTreeSet<String>, name: &str| {
             filter.is_empty() || filter.contains(&name.to_lowercase())
         };
-        let classic = self.groups.values().filter(|group| group.is_committed && group.state != State::Dead);
-        let all = classic.map(Group::report).chain(self.modern.reports(Bound::Unbounded));
+        let page = request.unknown_tagged_fields.get(&tags::GROUP_PAGE).map(|id| String::from_utf8_lossy(id));
+        let next_start = page.as_deref().and_then(|start| self.next_page_start(start));
+        let start = Bound::Included(page.as_deref().unwrap_or_default());
+        let is_in_page = |id: &Name| next_start.as_ref().is_none_or(|next| id < next);
+        let classic = self.groups.range::<str, _>((start, Bound::Unbounded)).map(|(_, group)| group);
+        let classic = classic
+            .take_while(|group| is_in_page(&group.id))
+            .filter(|group| group.is_committed && group.state != State::Dead);
+        let modern = self.modern.reports(start).take_while(|group| is_in_page(&group.id));
+        let all = classic.map(Group::report).chain(modern);
         let groups = all
             .filter(|group| matches_filter(&states, group.state) && matches_filter(&types, group.kind))
             .map(|group| {
@@ -45,8 +60,19 @@ impl GroupCoordinator {
                     .with_group_state(StrBytes::from_static_str(group.state))
                     .with_group_type(StrBytes::from_static_str(group.kind))
             });
-        let response = ListGroupsResponse::default().with_groups(groups.collect());
+        let mut response = ListGroupsResponse::default().with_groups(groups.collect());
+        if let Some(next) = &next_start {
+            response.unknown_tagged_fields.insert(tags::GROUP_PAGE, Bytes::copy_from_slice(next.as_bytes()));
+        }
         self.reply_when_committed(waiter, GroupResponse::ListGroups(response));
+    }
+
+    /// Returns the first group id after the page that begins at `start`, unless that page is the last one.
+    fn next_page_start(&self, start: &str) -> Option<Name> {
+        let count = if start.is_empty() { FIRST_PAGE_GROUPS } else { PAGE_GROUPS };
+        let classic = self.groups.range::<str, _>((Bound::Included(start), Bound::Unbounded)).nth(count);
+        let modern = self.modern.reports(Bound::Included(start)).nth(count);
+        classic.map(|(id, _)| id.clone()).into_iter().chain(modern.map(|group| group.id)).min()
     }
 
     pub(crate) fn describe_groups(&mut self, waiter: Waiter, request: &DescribeGroupsRequest) {

@@ -66,6 +66,29 @@ fn groups_are_listed_by_state_and_type() {
 }
 
 #[test]
+fn the_pages_of_a_listing_are_bounded_and_have_every_group_once() {
+    use chronik_net_codec::tags::GROUP_PAGE;
+
+    let mut harness = Harness::new();
+    let ids = Vec::from_iter((0..1_100).map(|number| format!("g{number:04}")));
+    for id in &ids {
+        harness.call(9, commit_request(id, 1));
+    }
+    let (mut next_start, mut listed, mut lengths) = (Some(Bytes::new()), Vec::new(), Vec::new());
+    while let Some(start) = next_start {
+        let request = ListGroupsRequest::default().with_unknown_tagged_field(GROUP_PAGE, start);
+        let GroupResponse::ListGroups(mut page) = harness.call(5, RequestKind::ListGroups(request)) else {
+            panic!("not a ListGroups response")
+        };
+        lengths.push(page.groups.len());
+        listed.extend(page.groups.iter().map(|group| group.group_id.to_string()));
+        next_start = page.unknown_tagged_fields.remove(&GROUP_PAGE);
+    }
+    assert_eq!(lengths, [64, 1_024, 12]);
+    assert_eq!(listed, ids);
+}
+
+#[test]
 fn a_group_that_is_not_yet_committed_is_not_shown() {
     let mut harness = Harness::new();
     harness.is_stalled = true;

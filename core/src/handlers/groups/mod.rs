@@ -5,6 +5,7 @@
 //! and its coordinator runs on the shard that owns that partition.
 
 pub(crate) mod find_coordinator;
+mod listing;
 pub(crate) mod modern;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use chronik_net::codec::messages::describe_groups_response::DescribedGroup;
 use chronik_net::codec::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
-    ListGroupsRequest, ListGroupsResponse, OffsetFetchRequest, OffsetFetchResponse,
+    OffsetFetchRequest, OffsetFetchResponse,
 };
 use chronik_net::codec::{ErrorCode, Request, RequestHeader, Response, StrBytes};
 use chronik_security::acl::ResourceType;
@@ -79,7 +80,7 @@ pub async fn handle(
         Request::OffsetFetch(request) => fetch_offsets_of_groups(&context, &caller, request).await,
         Request::DescribeGroups(request) => describe(&context, &caller, access, request).await,
         Request::DeleteGroups(request) => delete(&context, &caller, request).await,
-        Request::ListGroups(request) => list(&context, &caller, request).await,
+        Request::ListGroups(request) => listing::list(&context, &caller, request).await,
         _ => return None,
     })
 }
@@ -269,28 +270,6 @@ async fn delete(context: &Rc<HandlerContext>, caller: &Caller, request: DeleteGr
         }
     }
     Response::DeleteGroups(merged)
-}
-
-async fn list(context: &Rc<HandlerContext>, caller: &Caller, request: ListGroupsRequest) -> Response {
-    let request = caller.request(RequestKind::ListGroups(request));
-    let send = |shard| context.router.request(shard, ShardRequest::GroupAll(Box::new(request.clone()))).1;
-    let responses: Vec<_> = context.router.shards().map(send).collect();
-    let mut merged = ListGroupsResponse::default();
-    for response in responses {
-        let Some(Reply::GroupAll(parts)) = response.await else {
-            merged.error_code = ErrorCode::CoordinatorNotAvailable.code();
-            continue;
-        };
-        for part in parts {
-            let GroupResponse::ListGroups(part) = part else { continue };
-            if part.error_code != 0 {
-                merged.error_code = part.error_code;
-            }
-            merged.groups.extend(part.groups);
-        }
-    }
-    merged.groups.sort_by(|one, other| one.group_id.cmp(&other.group_id));
-    Response::ListGroups(merged)
 }
 
 #[doc(hidden)]

@@ -134,6 +134,25 @@ fn responses_encoded_by_kafka_protocol_have_the_right_header() {
 }
 
 #[test]
+fn a_list_of_groups_that_is_encoded_in_steps_has_the_same_bytes() {
+    let group = kafka_protocol::messages::list_groups_response::ListedGroup::default()
+        .with_group_id(text("g").into())
+        .with_group_state(text("Stable"));
+    let list = ListGroupsResponse::default().with_throttle_time_ms(3).with_error_code(14);
+    let response = Response::ListGroups(list.with_groups(vec![group; 2_500]));
+    for version in 0..=5 {
+        let header = header(ApiKey::ListGroups, version);
+        let pauses = std::cell::Cell::new(0);
+        let pause = async || pauses.set(pauses.get() + 1);
+        let encoding = std::pin::pin!(encode_response_in_steps(&header, response.clone(), pause));
+        let polled = encoding.poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+        let std::task::Poll::Ready(frame) = polled else { panic!("the pause does not wait") };
+        let expected = encode_response(&header, response.clone()).unwrap();
+        assert_eq!((frame.unwrap().to_contiguous(), pauses.get()), (expected.to_contiguous(), 2));
+    }
+}
+
+#[test]
 fn a_response_that_does_not_fit_its_request_is_an_error_not_a_frame() {
     let list = Response::ListGroups(ListGroupsResponse::default());
     let result = encode_response(&header(ApiKey::Heartbeat, 0), list);

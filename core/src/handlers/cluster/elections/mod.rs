@@ -9,10 +9,12 @@ use std::rc::Rc;
 use chronik_net::codec::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use chronik_net::codec::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
 use chronik_net::codec::{Response, StrBytes};
+use chronik_net::rt::executor::yield_now;
 use chronik_wal::types::ShardId;
 use kafka_protocol::ResponseError;
 
 use crate::handlers::context::HandlerContext;
+use crate::handlers::pacer::Pacer;
 use crate::metadata::snapshot::{PartitionView, Snapshot, TopicView};
 use crate::shard::controller::elections::Election;
 use crate::shard::message::{Reply, Request as ShardRequest};
@@ -56,7 +58,7 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
         let code = ResponseError::InvalidRequest.code();
         return Response::ElectLeaders(ElectLeadersResponse::default().with_error_code(code));
     }
-    let mut plan = plan_elections(&context.router.snapshot(), &request);
+    let mut plan = plan_elections(&context.router.snapshot(), &request, yield_now).await;
     let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0).min(WAIT_MS_MAX);
     if request.election_type == UNCLEAN {
         let is_for_all = request.topic_partitions.is_none();
@@ -72,7 +74,7 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
     }
     // As in Kafka, the response to a request for all partitions lists only those that needed an election.
     let includes_not_needed = request.topic_partitions.is_some();
-    Response::ElectLeaders(response(plan.rows, includes_not_needed))
+    Response::ElectLeaders(response(plan.rows, includes_not_needed, yield_now).await)
 }
 
 impl ElectionPlan {
@@ -108,13 +110,23 @@ impl ElectionPlan {
     }
 }
 
-fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> ElectionPlan {
+async fn plan_elections(
+    snapshot: &Snapshot,
+    request: &ElectLeadersRequest,
+    pause: impl AsyncFn(),
+) -> ElectionPlan {
+    let mut pacer = Pacer::new(pause);
     let mut plan = ElectionPlan::default();
     let election_type = request.election_type;
     let Some(requested_topics) = &request.topic_partitions else {
         for view in snapshot.topics.values() {
             for (partition, index) in view.partitions.iter().zip(0..) {
                 plan.add(view, index, partition, snapshot, election_type);
+                // The response omits such a row, and only an unclean election can still change it.
+                if election_type == PREFERRED && plan.rows.last().is_some_and(Row::needs_no_election) {
+                    plan.rows.pop();
+                }
+                pacer.count_row().await;
             }
         }
         return plan;
@@ -122,6 +134,7 @@ fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> Electio
     for topic in requested_topics {
         let view = snapshot.topic(&topic.topic);
         for index in &topic.partitions {
+            pacer.count_row().await;
             let name: &str = &topic.topic;
             match view.and_then(|view| Some((view, view.partition(*index)?))) {
                 Some((view, partition)) => plan.add(view, *index, partition, snapshot, election_type),
@@ -169,9 +182,11 @@ fn choose_leader(
     }
 }
 
-fn response(rows: Vec<Row>, includes_not_needed: bool) -> ElectLeadersResponse {
+async fn response(rows: Vec<Row>, includes_not_needed: bool, pause: impl AsyncFn()) -> ElectLeadersResponse {
+    let mut pacer = Pacer::new(pause);
     let mut topics: Vec<ReplicaElectionResult> = Vec::new();
     for row in rows {
+        pacer.count_row().await;
         let (code, message) = match row.error {
             Some((ResponseError::ElectionNotNeeded, _)) if !includes_not_needed => continue,
             Some((code, message)) => (code.code(), Some(StrBytes::from_string(message))),

@@ -3,10 +3,20 @@
 use chronik_core_health::recovery::{PartitionRecovery, RecoveryAction};
 use chronik_net::codec::messages::elect_leaders_request::TopicPartitions;
 use chronik_wal::types::{NodeId, Term};
+use futures_lite::future::block_on;
 use uuid::Uuid;
 
 use super::*;
+use crate::handlers::pacer::ROWS_PER_STEP;
 use crate::handlers::tests::MetadataFixture;
+
+fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> ElectionPlan {
+    block_on(super::plan_elections(snapshot, request, async || {}))
+}
+
+fn response(rows: Vec<Row>, includes_not_needed: bool) -> ElectLeadersResponse {
+    block_on(super::response(rows, includes_not_needed, async || {}))
+}
 
 /// Creates partitions `t-0` to `t-3`, each with replicas on nodes 1, 2 and 3. Node 1 leads `t-0`, and node 2
 /// leads the others.
@@ -148,6 +158,19 @@ fn an_unclean_election_reports_what_the_controller_has_decided() {
             "{reported:?}"
         );
     }
+}
+
+#[test]
+fn an_election_for_all_partitions_pauses_between_rows() {
+    let mut fixture = MetadataFixture::new();
+    fixture.create_topic(7, "t", 2_500);
+    let pauses = std::cell::Cell::new(0_usize);
+    let pause = async || pauses.set(pauses.get() + 1);
+    let request = elect_request(UNCLEAN, None);
+    let plan = block_on(super::plan_elections(fixture.builder.current(), &request, &pause));
+    assert_eq!((plan.rows.len(), pauses.take()), (2_500, 2_500 / ROWS_PER_STEP));
+    block_on(super::response(plan.rows, false, &pause));
+    assert_eq!(pauses.get(), 2_500 / ROWS_PER_STEP);
 }
 
 #[test]
