@@ -24,6 +24,7 @@ pub(crate) struct NodeState<'a> {
     pub(crate) has_stale_acls: bool,
     /// Whether the path of one of the node's directories no longer leads to the directory that it uses.
     pub(crate) is_directory_hidden: bool,
+    pub(crate) is_wal_disk_full: bool,
 }
 
 impl NodeState<'_> {
@@ -41,6 +42,10 @@ impl NodeState<'_> {
                 "node {node} would not find its data after a restart, because a mount or a move has hidden its directory"
             );
             found.add(Kind::DirectoryHidden, node, &cause);
+        }
+        if self.is_wal_disk_full {
+            let cause = format!("the WAL disk of node {node} is full, so the node may be unable to restart");
+            found.add(Kind::WalDiskFull, node, &cause);
         }
         let (topics, sources) = (&self.mirrors.topics, &self.mirrors.sources);
         let failed = topics.values().filter(|topic| topic.mirror.phase == Phase::Failed).count();

@@ -81,7 +81,10 @@ impl DirectoryLock {
         // The process id is stored only so that a process that fails to get the lock can name the holder. The
         // lock itself is the flock, so the id need not be durable.
         file.set_len(0).map_err(fail)?;
-        writeln!(file, "{}", std::process::id()).map_err(fail)?;
+        match writeln!(file, "{}", std::process::id()) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            result => result.map_err(fail)?,
+        }
         Ok(Self { _file: file, _directory: directory_handle, pinned: vec![pinned] })
     }
 

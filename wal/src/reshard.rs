@@ -71,6 +71,16 @@ pub fn reshard(
     rewrite_wals(disk, data_directory, identity, shards, template, None)
 }
 
+/// Removes the new WALs of a change that never took effect. The stored identity must record no switch.
+fn remove_new_wals(disk: &dyn Disk, root: &Path) -> io::Result<()> {
+    let new = root.join("wal.new");
+    if disk.exists(&new)? {
+        destroy::remove_directory(disk, &new, Reason::NeverCommitted)?;
+        disk.sync_dir(root)?;
+    }
+    Ok(())
+}
+
 /// The valid remainder of a corrupt Raft group. Replaces the group that recovery found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepairedGroup {
@@ -119,13 +129,17 @@ fn rewrite_wals(
         ))
         .into());
     }
-    let new = root.join("wal.new");
-    if disk.exists(&new)? {
-        destroy::remove_directory(disk, &new, Reason::NeverCommitted)?;
-        disk.sync_dir(&root)?;
+    remove_new_wals(disk, &root)?;
+    create_dirs_durably(disk, &root.join("wal.new"))?;
+    let written = write_new_wals(disk, &root, &identity, shards, template, repaired);
+    if matches!(&written, Err(ReshardError::Wal(error)) if error.is_full_disk()) {
+        tracing::warn!(
+            shards = identity.shards,
+            "the new WALs do not fit on the disk; free some space, or keep the previous number of shards"
+        );
+        remove_new_wals(disk, &root)?;
     }
-    create_dirs_durably(disk, &new)?;
-    write_new_wals(disk, &root, &identity, shards, template, repaired)?;
+    written?;
     // ORDER: every new WAL is durable, including its directory entries, before the identity file makes the
     // new WALs authoritative.
     let identity = Identity { shards, wal_switch: true, ..identity };
@@ -275,7 +289,7 @@ pub use crate::former::reshard::*;
 mod tests {
     use super::*;
     use crate::disk::SimDisk;
-    use crate::disk::sim::CrashPolicy;
+    use crate::disk::sim::{CrashPolicy, SimFaults};
     use crate::recovery::recover;
     use crate::shard_wal::rig::{Model, Rig, recovered_model, small_config};
     use crate::types::NodeId;
@@ -367,6 +381,19 @@ mod tests {
             }
         }
         assert!(crashes.values().all(|&count| count > 30), "{crashes:?}");
+    }
+
+    #[test]
+    fn change_that_does_not_fit_on_the_disk_is_undone() {
+        let (disk, model) = disk_with_wal(1);
+        let template = WalConfig { busy_bytes: u64::MAX, ..small_config() };
+        let used_bytes = disk.used_bytes();
+        let capacity = Some(used_bytes + 2 * template.first_segment_bytes);
+        disk.set_faults(SimFaults { capacity, ..SimFaults::default() });
+        let result = reshard(&disk, Path::new(DATA), identity(), 4, &template);
+        assert!(matches!(&result, Err(ReshardError::Wal(error)) if error.is_full_disk()), "{result:?}");
+        assert_eq!(disk.used_bytes(), used_bytes);
+        assert_eq!(all_groups(&disk, 1), without_commit(model));
     }
 
     #[test]

@@ -101,6 +101,8 @@ kinds! {
     #[doc(hidden)]
     StoreMissing "store_missing" Degraded "mount the store's directory, or give the node the store.url of the others; then run `store check`",
     SegmentCorrupt "segment_corrupt" Degraded "wait for the repair, and check the disk",
+    #[doc(hidden)]
+    WalDiskFull "wal_disk_full" Degraded "remove other files from the disk of wal_dir, or enlarge it",
     MirrorStalled "mirror_stalled" Degraded "check the source cluster and the connection to it",
     StoreProblem "store_problem" Warning "run `store check`",
     BalancerProblem "balancer_problem" Warning "run `cluster balancer`",

@@ -23,7 +23,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
 
 use super::context::ShardContext;
 use super::message::PeerMessage;
-use super::{Event, Job, JobOwner};
+use super::{Event, Job, JobOwner, Shard};
 
 /// Interval of free space measurements on a shard that is writing or is low on space.
 const MEASURE_EVERY_MS: u64 = 1_000;
@@ -66,6 +66,15 @@ impl DiskSpace {
     /// Whether free space has fallen to the reserve or below.
     pub(super) fn is_low(&self) -> bool {
         self.is_low
+    }
+}
+
+impl Shard {
+    /// Keeps the WAL from adding a full-size segment before the first measurement, if the disk is near its reserve. All
+    /// shards would do so at once. Call this before the first step. Internal.
+    #[doc(hidden)]
+    pub fn set_initial_free_space(&mut self, free_bytes: u64) {
+        self.context.wal.set_disk_low(free_bytes < self.context.limits.disk_reserve_bytes.saturating_mul(2));
     }
 }
 

@@ -258,6 +258,7 @@ fn conditions(state: &State, view: &NodeView, replies: &Replies) -> Conditions {
         shows_store_details: !state.endpoint_security.is_enabled(),
         has_stale_acls: state.endpoint_security.security.has_stale_acls(clock::boottime_ms),
         is_directory_hidden: state.directories.get().is_some_and(DirectoryWatch::is_hidden_blocking),
+        is_wal_disk_full: state.directories.get().is_some_and(DirectoryWatch::is_wal_disk_full),
     };
     let mut node_conditions = node.conditions();
     for warning in expiring_certificates(state) {

@@ -24,12 +24,24 @@ const IDLE_BYTES_MAX: u64 = 288 << 20;
 /// Size of the first WAL segment in the case where a full-size segment is prepared at startup.
 const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
 
+/// Space that a shard needs in order to start: one short segment.
+pub(super) const RESTART_SHARD_BYTES: u64 = 4 << 20;
+
 /// Returns the size of the file system that holds `path`, or `u64::MAX` if the file system does not report a
 /// size.
 pub(super) fn file_system_bytes(path: &Path) -> u64 {
     let size = rustix::fs::statvfs(&*PinnedPath::new(path))
         .map_or(0, |stats| stats.f_blocks.saturating_mul(stats.f_frsize));
     if size == 0 { u64::MAX } else { size }
+}
+
+/// Returns the free space of the file system that holds `path`, or `u64::MAX` if the file system does not report a
+/// size.
+pub(super) fn free_bytes(path: &Path) -> u64 {
+    match rustix::fs::statvfs(&*PinnedPath::new(path)) {
+        Ok(stats) if stats.f_blocks > 0 => stats.f_bavail.saturating_mul(stats.f_frsize),
+        _ => u64::MAX,
+    }
 }
 
 /// Returns the default `disk_reserve`, which is 0 on a file system that does not report its size.
@@ -41,13 +53,13 @@ pub(super) fn default_reserve(disk_bytes: u64, shards: u16) -> u64 {
 }
 
 /// Reduces the WAL segment size on a small disk. With few shards, full-size segments are prepared at startup,
-/// because zero-filling them later would slow down the first traffic.
-pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, shards: u16) {
+/// provided that they fit in `usable_bytes`, because zero-filling them later would slow down the first traffic.
+pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, usable_bytes: u64, shards: u16) {
     while wal.segment_bytes > SEGMENT_BYTES_MIN && 4 * wal.segment_bytes * u64::from(shards) > disk_bytes / 8
     {
         wal.segment_bytes /= 2;
     }
-    if (FIRST_SEGMENT_BYTES + wal.segment_bytes) * u64::from(shards) <= IDLE_BYTES_MAX {
+    if (FIRST_SEGMENT_BYTES + wal.segment_bytes) * u64::from(shards) <= IDLE_BYTES_MAX.min(usable_bytes) {
         (wal.first_segment_bytes, wal.busy_bytes) = (FIRST_SEGMENT_BYTES, 0);
     }
 }
@@ -60,11 +72,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn restart_near_the_reserve_uses_short_segments() {
+        let mut wal = WalConfig::new(Path::new("/"), Identity::new(NodeId(1), [1; 16], 1).wal(ShardId(0)));
+        fit_wal(&mut wal, 1 << 40, 100 << 20, 4);
+        assert_eq!((wal.first_segment_bytes, wal.busy_bytes > 0), (RESTART_SHARD_BYTES, true));
+    }
+
+    #[test]
     fn small_disks_get_a_smaller_reserve_and_shorter_segments_and_many_shards_grow_on_demand() {
         let sizes_mib = |(disk_mib, shards): (u64, u16)| {
             let mut wal =
                 WalConfig::new(Path::new("/"), Identity::new(NodeId(1), [1; 16], 1).wal(ShardId(0)));
-            fit_wal(&mut wal, disk_mib << 20, shards);
+            fit_wal(&mut wal, disk_mib << 20, u64::MAX, shards);
             (default_reserve(disk_mib << 20, shards) >> 20, wal.segment_bytes >> 20, wal.busy_bytes > 0)
         };
         let nodes = [(600, 1), (3_072, 1), (1 << 20, 4), (20_480, 16), (1 << 20, 32)];

@@ -70,7 +70,11 @@ pub fn run(config: &ServerConfig) -> Result<(), StartError> {
 fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError> {
     // Helper threads may outlive this function, and must not reach a disk that has been mounted meanwhile.
     let locks = ManuallyDrop::new(Arc::<[DirectoryLock]>::from(std::mem::take(&mut opened.locks)));
-    let directories = DirectoryWatch::start(&locks).map_err(StartError::Admin)?;
+    let restart_bytes = disk_budget::RESTART_SHARD_BYTES * u64::from(opened.identity.shards);
+    let wal_dir = opened.identity.wal_dir.clone();
+    let is_wal_disk_full =
+        move || wal_dir.as_deref().is_some_and(|path| disk_budget::free_bytes(path) < restart_bytes);
+    let directories = DirectoryWatch::start(&locks, is_wal_disk_full).map_err(StartError::Admin)?;
     let (notice_sender, inbox) = mpsc::channel();
     let shared = SharedState::new(opened.snapshot.clone(), directories);
     let shards = RunningShards::start(config, &mut opened, &shared, &notice_sender)?;

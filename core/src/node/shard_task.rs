@@ -160,6 +160,7 @@ impl ShardTask {
         let shard = Rc::new(RefCell::new(
             start.open_with_formation_delay(&*disk, delay_ms).map_err(error_to_string)?,
         ));
+        shard.borrow_mut().set_initial_free_space(super::disk_budget::free_bytes(&params.data_dir));
         if params.shard.0 == 0 {
             let repaired = super::repaired::list(&*disk, &params.data_dir).map_err(error_to_string)?;
             shard.borrow_mut().announce_repairs(repaired);

@@ -415,7 +415,7 @@ fn data_setup(
         peers: config.peers.clone(),
         data_dir: config.data_dir.clone(),
         shards,
-        wal: wal_config(config, identity, shards, memory),
+        wal: wal_config(config, identity, shards, memory, disk_reserve_bytes),
         limits: memory.fit_limits(ShardLimits {
             timing: config.timing,
             disk_reserve_bytes,
@@ -442,19 +442,27 @@ fn data_setup(
 
 /// Builds the WAL configuration. If the file system does not support direct writes, large batches go through
 /// the WAL like all others.
-fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16, memory: &MemoryBudget) -> WalConfig {
+fn wal_config(
+    config: &ServerConfig,
+    identity: &Identity,
+    shards: u16,
+    memory: &MemoryBudget,
+    disk_reserve_bytes: u64,
+) -> WalConfig {
     let mut wal = WalConfig::new(&config.data_dir, identity.wal(ShardId(0)));
-    disk_budget::fit_wal(
-        &mut wal,
-        disk_budget::file_system_bytes(identity.wal_root(&config.data_dir)),
-        shards,
-    );
+    let wal_root = identity.wal_root(&config.data_dir);
+    // A restart must not spend the reserve on full-size segments.
+    let usable_bytes = match identity.cluster_id {
+        Some(_) => disk_budget::free_bytes(wal_root).saturating_sub(disk_reserve_bytes),
+        None => u64::MAX,
+    };
+    disk_budget::fit_wal(&mut wal, disk_budget::file_system_bytes(wal_root), usable_bytes, shards);
     if !copy_on_write::supports_direct_writes(&identity_path(&config.data_dir)) {
         wal.placed_bytes_min = usize::MAX;
     }
     // The write cache is a memory-mapped file. On a copy-on-write file system, writing to it while the disk
     // is full would kill the process, so the cache is disabled there.
-    let is_in_place = copy_on_write::writes_in_place(identity.wal_root(&config.data_dir));
+    let is_in_place = copy_on_write::writes_in_place(wal_root);
     wal.cache_bytes = if is_in_place { wal.cache_bytes.min(memory.write_cache_bytes()) } else { 0 };
     wal
 }

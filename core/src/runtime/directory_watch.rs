@@ -1,5 +1,6 @@
 //! Checks whether the paths of a node's directories still lead to the directories that it uses: for each health report,
-//! and once a second for the server log. The checks run on a thread of their own, because they block on a hung disk.
+//! and once a second for the server log. It also checks the free space of a separate WAL disk. The checks run on a thread
+//! of their own, because they block on a hung disk.
 //!
 //! Invariant: a report gets the result of a check that began after its request, unless the thread is stuck. It then gets
 //! the previous result.
@@ -32,17 +33,27 @@ type CheckRequest = Sender<()>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DirectoryWatch {
     requests: Option<SyncSender<CheckRequest>>,
-    is_hidden: Arc<AtomicBool>,
+    found: Arc<Findings>,
+}
+
+/// The results of the latest check.
+#[derive(Debug, Default)]
+struct Findings {
+    is_hidden: AtomicBool,
+    is_wal_disk_full: AtomicBool,
 }
 
 impl DirectoryWatch {
     /// Starts the thread, which ends when the locks or all handles are dropped.
-    pub(crate) fn start(locks: &Arc<[DirectoryLock]>) -> io::Result<Self> {
+    pub(crate) fn start(
+        locks: &Arc<[DirectoryLock]>,
+        is_wal_disk_full: impl Fn() -> bool + Send + 'static,
+    ) -> io::Result<Self> {
         let (requests, inbox) = mpsc::sync_channel(REQUESTS_MAX);
-        let watch = Self { requests: Some(requests), is_hidden: Arc::default() };
-        let (locks, is_hidden) = (Arc::downgrade(locks), watch.is_hidden.clone());
+        let watch = Self { requests: Some(requests), found: Arc::default() };
+        let (locks, found) = (Arc::downgrade(locks), watch.found.clone());
         let thread = std::thread::Builder::new().name("directories".to_owned());
-        thread.spawn(move || run_checks(&locks, &inbox, &is_hidden))?;
+        thread.spawn(move || run_checks(&locks, is_wal_disk_full, &inbox, &found))?;
         Ok(watch)
     }
 
@@ -52,13 +63,18 @@ impl DirectoryWatch {
         while check.try_recv() == Err(TryRecvError::Empty) && started_at.elapsed() < CHECK_TIMEOUT {
             sleep(POLL_INTERVAL).await;
         }
-        self.is_hidden.load(Ordering::Acquire)
+        self.found.is_hidden.load(Ordering::Acquire)
     }
 
     /// Like [`Self::is_hidden`], for any other thread.
     pub(crate) fn is_hidden_blocking(&self) -> bool {
         _ = self.request_check().recv_timeout(CHECK_TIMEOUT);
-        self.is_hidden.load(Ordering::Acquire)
+        self.found.is_hidden.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the disk of `wal_dir` lacked the space for a restart at the latest check.
+    pub(crate) fn is_wal_disk_full(&self) -> bool {
+        self.found.is_wal_disk_full.load(Ordering::Acquire)
     }
 
     /// Returns a channel that disconnects when there is nothing more to wait for.
@@ -71,7 +87,12 @@ impl DirectoryWatch {
     }
 }
 
-fn run_checks(locks: &Weak<[DirectoryLock]>, inbox: &Receiver<CheckRequest>, is_hidden: &AtomicBool) {
+fn run_checks(
+    locks: &Weak<[DirectoryLock]>,
+    is_wal_disk_full: impl Fn() -> bool,
+    inbox: &Receiver<CheckRequest>,
+    found: &Findings,
+) {
     loop {
         let request = inbox.recv_timeout(CHECK_INTERVAL);
         if matches!(request, Err(RecvTimeoutError::Disconnected)) {
@@ -79,7 +100,8 @@ fn run_checks(locks: &Weak<[DirectoryLock]>, inbox: &Receiver<CheckRequest>, is_
         }
         let Some(locks) = locks.upgrade() else { return };
         let path = locks.iter().find_map(DirectoryLock::replaced_path);
-        let was_hidden = is_hidden.swap(path.is_some(), Ordering::Release);
+        let was_hidden = found.is_hidden.swap(path.is_some(), Ordering::Release);
+        found.is_wal_disk_full.store(is_wal_disk_full(), Ordering::Release);
         drop(request);
         if let Some(path) = path.filter(|_| !was_hidden) {
             tracing::warn!(
@@ -98,7 +120,8 @@ mod tests {
     #[test]
     fn a_report_gets_the_previous_result_while_the_thread_is_stuck() {
         let (requests, _inbox) = mpsc::sync_channel(1);
-        let watch = DirectoryWatch { requests: Some(requests), is_hidden: Arc::new(AtomicBool::new(true)) };
+        let found = Findings { is_hidden: AtomicBool::new(true), ..Findings::default() };
+        let watch = DirectoryWatch { requests: Some(requests), found: Arc::new(found) };
         assert!(watch.is_hidden_blocking());
         assert_eq!(watch.request_check().try_recv(), Err(TryRecvError::Disconnected), "the queue is full");
     }

@@ -86,6 +86,32 @@ fn a_disk_too_small_is_rejected() {
     assert_start_fails(&mut broker, &["space", "No space", "full"]);
 }
 
+/// Rule 5: a full WAL disk is reported, and a change of the number of shards that does not fit costs no space.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn full_wal_disk_is_reported_and_a_failed_resharding_is_undone() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(400) else { return };
+    let wal_dir = disk.path().join("fast");
+    let options = Options::default().shards(8).argument("--wal-dir").argument(&wal_dir.display().to_string());
+    let mut broker = Broker::start_with("full-wal-disk", options);
+    produce(&broker, "kept", 0..10);
+    let margin = disk.path().join("margin");
+    std::fs::write(&margin, vec![1; 48 << 20]).expect("the disk has space");
+    let _filler = disk.fill(0);
+    eventually("the full disk is a health condition", EXIT_TIMEOUT, || {
+        let response = chronik_tests::http::get(&broker.admin_address(), "/health");
+        response.is_ok_and(|(_, body)| body.contains("wal_disk_full"))
+    });
+    broker.kill();
+    std::fs::remove_file(margin).expect("the file exists");
+    let resharded = Options::default().shards(32).data_dir(&broker.data_dir());
+    assert_start_fails(&mut Broker::prepare("full-wal-disk-resharded", resharded), &["No space"]);
+    assert!(!wal_dir.join("wal.new").exists());
+    broker.restart();
+    assert_eq!(read_values(&broker, "kept"), expected_values(10));
+}
+
 /// Rule 5: on a full disk, produce requests fail with a retriable error while reads and deletes continue, and
 /// the broker recovers by itself when space is freed. No acknowledged record is lost, even across a restart.
 #[test]

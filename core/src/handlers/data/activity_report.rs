@@ -56,6 +56,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
         shows_store_details: !access.is_acl_enabled(),
         has_stale_acls: context.security.has_stale_acls(clock::boottime_ms),
         is_directory_hidden,
+        is_wal_disk_full: context.directories.is_wal_disk_full(),
     };
     report.conditions = state.conditions();
     context.node_probe.add_conditions(&mut report.conditions);

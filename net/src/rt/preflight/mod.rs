@@ -46,11 +46,11 @@ pub enum PreflightError {
          `ulimit -l unlimited`, or LimitMEMLOCK=infinity in the unit file"
     )]
     Memlock { limit_bytes: u64 },
-    #[error("cannot create the data directory {}: {source}", path.display())]
+    #[error("cannot create the directory {}: {source}", path.display())]
     DataDirectory { path: PathBuf, source: io::Error },
-    #[error("the data directory {} cannot be written: {source}", path.display())]
+    #[error("the directory {} cannot be written: {source}", path.display())]
     NotWritable { path: PathBuf, source: io::Error },
-    #[error("the data directory {} is on {file_system}, which does not support O_DIRECT writes ({source}): put \
+    #[error("the directory {} is on {file_system}, which does not support O_DIRECT writes ({source}): put \
          it on ext4 or xfs", path.display())]
     NoDirectIo { path: PathBuf, file_system: String, source: io::Error },
 }
@@ -167,8 +167,8 @@ fn raise_soft_limit(resource: Resource) -> Option<u64> {
     }
 }
 
-/// Creates the data directory if necessary, and checks that it supports the WAL's aligned and synced O_DIRECT
-/// writes.
+/// Creates the data or WAL directory if necessary, and checks that it supports the WAL's aligned and synced
+/// O_DIRECT writes. A full disk passes, because a node must start before it can delete records.
 ///
 /// # Errors
 /// If the directory cannot be created or written, or its file system rejects O_DIRECT (tmpfs before Linux
@@ -188,7 +188,12 @@ pub fn check_data_directory(path: &Path) -> Result<(), PreflightError> {
         });
     // Ignore errors, because the probe file may never have been created.
     let _ = fs::remove_file(&probe);
-    result
+    let is_full = matches!(
+        &result,
+        Err(PreflightError::NotWritable { source, .. } | PreflightError::NoDirectIo { source, .. })
+            if source.kind() == io::ErrorKind::StorageFull
+    );
+    if is_full { Ok(()) } else { result }
 }
 
 fn probe_buffered_write(probe: &Path) -> io::Result<()> {
