@@ -451,9 +451,10 @@ fn wal_config(
 ) -> WalConfig {
     let mut wal = WalConfig::new(&config.data_dir, identity.wal(ShardId(0)));
     let wal_root = identity.wal_root(&config.data_dir);
-    // A restart must not spend the reserve on full-size segments.
+    // A restart must not spend the reserve on full-size segments. A separate WAL disk has none.
+    let reserve_bytes = if identity.wal_dir.is_some() { 0 } else { disk_reserve_bytes };
     let usable_bytes = match identity.cluster_id {
-        Some(_) => disk_budget::free_bytes(wal_root).saturating_sub(disk_reserve_bytes),
+        Some(_) => disk_budget::free_bytes(wal_root).saturating_sub(reserve_bytes),
         None => u64::MAX,
     };
     disk_budget::fit_wal(&mut wal, disk_budget::file_system_bytes(wal_root), usable_bytes, shards);

@@ -64,8 +64,10 @@ impl ControllerHost {
             return;
         }
         let ReplacedDirectories { peers, reporters } = &self.replaced_directories;
+        // No handshake outdates the evidence from a node that has left.
+        let is_reported = reporters.iter().any(|reporter| self.state.brokers().contains_key(reporter));
         for node in self.state.brokers().keys() {
-            if peers.contains(node) || (*node == context.node && !reporters.is_empty()) {
+            if peers.contains(node) || (*node == context.node && is_reported) {
                 let cause = format!(
                     "the metadata quorum has no leader, and node {node} cannot vote, because its data directory is not the \
                      registered one"

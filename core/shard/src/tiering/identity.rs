@@ -160,7 +160,10 @@ impl OwnershipCheck {
         }
         self.deletions.append(&mut context.remote.ownership.pending_deletions);
         match context.snapshot.tiering_level {
-            _ if self.checked_metadata.2 => self.reject(context, READ_ONLY_REASON, CHECK_INTERVAL_MS),
+            _ if self.checked_metadata.2 => {
+                context.remote.budgets.lacks_identity.store(false, Ordering::Relaxed);
+                self.reject(context, READ_ONLY_REASON, CHECK_INTERVAL_MS);
+            }
             TIERING_IDENTIFIED.. => self.send(context, Step::HeadTakeOver),
             // ORDER: the claim precedes the identity object, so that every object of a new cluster has a generation.
             _ if !self.has_written_identity && is_controller(context) => self.on_claim_read(context, None),

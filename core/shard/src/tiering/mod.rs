@@ -246,7 +246,7 @@ impl Tiering {
             return replay::append_next_block(context, group, term);
         }
         leader_state.uploads.drive(context, group, &mut self.uploading_bytes);
-        leader_state.retention.enforce(context, group, term);
+        leader_state.retention.enforce(context, group, term, self.ownership_check.may_write());
         let due_since_ms = leader_state.uploads.due_since_ms(context, group);
         // Read once, because another shard can raise it at any time.
         let generation = context.generation_of(group);

@@ -92,7 +92,13 @@ impl Retention {
         self.oldest_object.map_or(u64::MAX, from_oldest).min(list.listed_bytes())
     }
 
-    pub(super) fn enforce(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
+    pub(super) fn enforce(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        term: Term,
+        owns_store: bool,
+    ) {
         let now_ms = context.now.mono_ms;
         let next_check_ms = now_ms.saturating_add(context.retention_interval_ms());
         let partition = &context.partitions[&group];
@@ -138,7 +144,8 @@ impl Retention {
             None
         };
         if matches!(change, Some(TieredChange::LocalStart(start)) if start > confirmed_end) {
-            self.local_check_at_ms = self.local_check_at_ms.min(self.shared_store.query(context, group));
+            let retry_at_ms = self.shared_store.query(context, group, owns_store);
+            self.local_check_at_ms = self.local_check_at_ms.min(retry_at_ms);
         } else if let Some(change) = change.filter(|_| has_no_pending_proposal) {
             let repeated = object_entry_to_repeat(context, group, change);
             if repeated.is_some() && has_unapplied_list_change(context, group) {

@@ -16,8 +16,9 @@ use crate::context::ShardContext;
 use crate::message::PeerMessage;
 use crate::remote::StoreRequester;
 
-/// Maximum number of a shard's requests to the store on behalf of other nodes. A query beyond it is repeated later.
-const PEER_REQUESTS_MAX: usize = 256;
+/// Maximum number of a node's requests to the store on behalf of other nodes, which queue with its consumers' reads. A query
+/// beyond it is repeated later.
+const PEER_REQUESTS_MAX: usize = 1_024;
 
 /// Maximum length of a key in an object store.
 const PATH_BYTES_MAX: usize = 1_024;
@@ -72,8 +73,12 @@ impl SharedStoreCheck {
     }
 
     /// Requests that another node looks for the newest object. Returns when to call this again.
-    pub(super) fn query(&mut self, context: &mut ShardContext, group: RaftGroupId) -> u64 {
+    pub(super) fn query(&mut self, context: &mut ShardContext, group: RaftGroupId, owns_store: bool) -> u64 {
         let now_ms = context.now.mono_ms;
+        // The other node may be an earlier leader, and the only one that can read its uploads.
+        if !owns_store {
+            return now_ms + RETRY_MS;
+        }
         if now_ms < self.next_query_at_ms {
             return self.next_query_at_ms;
         }
@@ -83,8 +88,9 @@ impl SharedStoreCheck {
         let node = reachable_nodes(context)
             .find(|node| *node > previous || (keeps_node && *node == previous))
             .or_else(|| reachable_nodes(context).next());
-        // A slow response still counts, because the queries name one object until it arrives.
-        let newest = context.partitions[&group].objects().and_then(|list| list.rows().last());
+        let Some(list) = context.partitions[&group].objects() else { return self.next_query_at_ms };
+        self.pending.take_if(|key| key.next <= list.local_start() || key.id <= list.cleared());
+        let newest = list.rows().last();
         if let Some((node, key)) = node.zip(self.pending.or(newest.map(|row| row.key))) {
             (self.node, self.pending) = (Some(node), Some(key));
             let path = context.object_path(group, &key);
@@ -104,7 +110,7 @@ impl Tiering {
         path: String,
     ) {
         if context.limits.tiering.is_some()
-            && self.peer_request_count < PEER_REQUESTS_MAX
+            && self.peer_request_count < PEER_REQUESTS_MAX.div_ceil(context.shard_count.into())
             && path.len() <= PATH_BYTES_MAX
             && key_in(&path).is_some()
         {
@@ -141,11 +147,16 @@ impl Tiering {
     ) {
         let Some(leader_state) = self.leader_states.get_mut(&group) else { return };
         let check = &mut leader_state.retention.shared_store;
-        let Some(key) = check.pending.take_if(|key| Some(*key) == key_in(path)) else { return };
-        if is_found {
+        let Some(key) = key_in(path) else { return };
+        let was_pending = check.pending.take_if(|pending| *pending == key).is_some();
+        // A slow response counts, even if another node has missed the object meanwhile.
+        if is_found && (was_pending || check.found.is_none_or(|found| found.id < key.id)) {
             (check.found, check.is_found_new, check.miss_count, check.next_query_at_ms) =
                 (Some(key), true, 0, 0);
             self.changed.insert(group);
+            return;
+        }
+        if !was_pending {
             return;
         }
         check.miss_count += 1;
