@@ -84,12 +84,16 @@ impl World {
 
     /// Sends a shard's request to the store.
     pub(crate) fn call_store(&mut self, node: usize, shard: usize, id: JobId, mut request: StoreRequest) {
+        let is_head = matches!(request, StoreRequest::Head(_));
         let (StoreRequest::Put(path, _)
         | StoreRequest::Get(path, _)
         | StoreRequest::Head(path)
         | StoreRequest::Delete(path)
         | StoreRequest::Sweep(path, _)) = &mut request;
-        let cluster = self.nodes[node].snapshot.as_ref().and_then(|snapshot| snapshot.cluster_id.as_deref());
+        let cluster_of = |node: usize| self.nodes[node].snapshot.as_ref()?.cluster_id.as_deref();
+        // A node that is still joining knows no cluster id, but may look for an object that a leader has named.
+        let cluster =
+            cluster_of(node).or_else(|| (0..self.nodes.len()).find_map(cluster_of).filter(|_| is_head));
         let relative_path = cluster.and_then(|cluster| path.strip_prefix(cluster)?.strip_prefix('/'));
         *path = relative_path.expect("a cluster uses only its own directory").to_owned();
         let caller = Some(Caller(node, self.nodes[node].start_count, shard, id));
