@@ -213,6 +213,16 @@ pub fn open_shards(
     identity: &Identity,
     own_registration: Broker,
 ) -> Result<Vec<ShardStart>, StartError> {
+    open_shards_with(disk, setup, identity, |_| own_registration)
+}
+
+/// Like [`open_shards`], for a registration that depends on the recovered metadata.
+pub(super) fn open_shards_with(
+    disk: &dyn Disk,
+    setup: &DataSetup,
+    identity: &Identity,
+    own_registration: impl FnOnce(&Snapshot) -> Broker,
+) -> Result<Vec<ShardStart>, StartError> {
     let disk = &RetryOnEmfile(disk);
     super::outdated::check(disk, &setup.data_dir)?;
     let params = shard_params(setup, identity);
@@ -225,7 +235,7 @@ pub fn open_shards(
     let snapshot = Arc::new(builder.current().clone());
     clean_up(disk, setup, &snapshot, &recovered)?;
     tracing::info!("recovered the WAL; opening the partitions, which takes longer after a crash");
-    let random = SmallRng::seed_from_u64(params[0].seed);
+    let (random, own_registration) = (SmallRng::seed_from_u64(params[0].seed), own_registration(&snapshot));
     let mut host = ControllerHost::new(log.state.clone(), log.applied, builder, own_registration, random);
     host.set_initial_users(setup.first_users.clone());
     host.set_freshness(setup.recency.clone());

@@ -19,6 +19,7 @@ mod dsync;
 pub mod dump;
 mod file_access;
 mod heap;
+mod last_start;
 mod mailbox;
 mod memory;
 pub mod outdated;

@@ -276,8 +276,7 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
         ..data_setup(config, &identity, files, &memory)
     };
     let identity = data::reshard_if_needed(&*disk, &setup, identity)?;
-    let registration = own_registration(config, &identity, &listeners, raft.as_ref());
-    let (advertised, incarnation) = (registration.raft.clone(), registration.incarnation);
+    let mut registration = own_registration(config, &identity, &listeners, raft.as_ref());
     // ORDER: pin after resharding, which replaces `wal`, and before the recovery reads anything. A missing directory is
     // created only after the recovery's checks, because the operator may have to put it back.
     let (existing, missing): (Vec<_>, Vec<_>) =
@@ -285,7 +284,11 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
             .into_iter()
             .partition(|path| PinnedPath::new(path).is_dir());
     pin_subdirectories(&mut locks[0], existing)?;
-    let shards = data::open_shards(&*disk, &setup, &identity, registration)?;
+    let shards = data::open_shards_with(&*disk, &setup, &identity, |snapshot| {
+        registration.incarnation = super::last_start::begin(&*disk, &config.data_dir, &identity, snapshot);
+        registration.clone()
+    })?;
+    let (advertised, incarnation) = (registration.raft, registration.incarnation);
     pin_subdirectories(&mut locks[0], missing)?;
     let snapshot = shards[0].snapshot.clone();
     let identity = mark_store_use(config, identity, &snapshot, &*disk)?;
@@ -495,7 +498,7 @@ fn peer_network(
     let own_identity = chronik_net::peer::Identity {
         node: config.node_id.0,
         directory: Uuid::from_bytes(identity.directory),
-        incarnation: rand::random(),
+        incarnation: incarnation.as_u64_pair().1,
         shard_count: identity.shards,
         cluster: identity.cluster_id.as_deref().and_then(ClusterId::new),
         address: advertised.map(|endpoint| peers::address(endpoint).into()),
@@ -615,7 +618,8 @@ fn own_registration(
     }
     Broker {
         directory: Uuid::from_bytes(identity.directory),
-        incarnation: Uuid::new_v4(),
+        // It is chosen once the metadata has been read.
+        incarnation: Uuid::nil(),
         rack: config.rack.clone(),
         listeners,
         raft: config.raft.as_ref().zip(raft).map(|(listener, bound)| {

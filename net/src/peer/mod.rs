@@ -51,6 +51,8 @@ pub mod registry;
 mod resolve;
 pub mod security;
 mod session;
+#[doc(hidden)]
+pub mod start_id;
 mod targets;
 #[cfg(test)]
 mod tests;

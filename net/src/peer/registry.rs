@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use uuid::Uuid;
 
 use super::handshake::{
@@ -19,6 +20,7 @@ use super::handshake::{
     validate_handshake,
 };
 use super::security::LinkSecurity;
+use super::start_id::StartId;
 use crate::rt::transport::Transport;
 
 /// Maximum number of logged refusals to remember, which limits the memory that unknown nodes can consume.
@@ -188,6 +190,8 @@ pub struct Identity {
 struct State {
     local_handshake: HandshakeMessage,
     members: Members,
+    /// The registered start of each data directory.
+    starts: BTreeMap<Uuid, StartId>,
     claims: Claims,
     logged_rejections: BTreeMap<(i32, Direction, RejectionCode), LoggedRejection>,
     /// When a node of another cluster, whose id is not registered in this one, last tried to connect.
@@ -232,6 +236,7 @@ impl Registry {
         let state = State {
             local_handshake: ours,
             members,
+            starts: BTreeMap::new(),
             claims: Claims::default(),
             logged_rejections: BTreeMap::new(),
             other_cluster_seen_ms: None,
@@ -262,6 +267,14 @@ impl Registry {
         let mut state = self.lock();
         state.claims.close_non_members(&state.members, &members);
         state.members = members;
+    }
+
+    /// Sets the directory id and the incarnation id of each registered node, so that older copies of these directories are
+    /// refused. Internal.
+    #[doc(hidden)]
+    pub fn set_registrations(&self, registrations: impl Iterator<Item = (Uuid, Uuid)>) {
+        let start_of = |(directory, incarnation)| Some((directory, StartId::of_registration(incarnation)?));
+        self.lock().starts = registrations.filter_map(start_of).collect();
     }
 
     /// Records that a node of another cluster has tried to connect. One with the id of a registered node is left out,
@@ -318,7 +331,12 @@ impl Registry {
         theirs: &HandshakeMessage,
     ) -> Result<u16, Rejection> {
         let state = self.lock();
-        validate_handshake(&state.local_handshake, &state.members, dialled, theirs)
+        let version = validate_handshake(&state.local_handshake, &state.members, dialled, theirs)?;
+        // This holds even if the local metadata is outdated, because a directory's starts only go forward.
+        if let Some(start) = state.starts.get(&theirs.directory).filter(|_| version >= RECOVERY_FROM) {
+            start.check_handshake(theirs.node, theirs.incarnation)?;
+        }
+        Ok(version)
     }
 
     pub(super) fn admit(

@@ -17,6 +17,8 @@ pub(super) enum PeerResponse {
     Accepted,
     /// It does not know this node's data directory.
     Refused,
+    /// Its metadata records a start of this node's data directory that this copy of it has missed.
+    Outdated,
     /// Its metadata records the removal of this node's data directory.
     Removed,
     /// It is down, or the connection has failed for another reason.
@@ -32,6 +34,8 @@ pub(super) enum Exclusion {
     Stop,
     /// It exits at once, because it would acknowledge records for the partitions of which it is the only voter.
     Exit,
+    /// It has not registered, and exits, so that its next start finds the disk if that is mounted by then.
+    ExitOutdated,
 }
 
 /// The latest responses of the other nodes.
@@ -57,7 +61,7 @@ impl Admission {
         node: NodeId,
         response: PeerResponse,
     ) -> Option<Exclusion> {
-        use PeerResponse::{Absent, Accepted, Refused, Removed};
+        use PeerResponse::{Absent, Accepted, Outdated, Refused, Removed};
         if response == Absent {
             self.responses.remove(&node);
             return None;
@@ -67,8 +71,11 @@ impl Admission {
             let responses = snapshot.brokers.keys().filter_map(|node| self.responses.get(node));
             responses.filter(|response| wanted.contains(response)).count()
         };
-        let refusal_count = count(&[Refused, Removed]);
+        let refusal_count = count(&[Refused, Outdated, Removed]);
         let is_refused = response != Accepted && 2 * refusal_count > snapshot.brokers.len();
+        if !self.has_registered && is_refused && count(&[Outdated]) > 0 {
+            return Some(Exclusion::ExitOutdated);
+        }
         if !self.has_registered {
             return (is_refused || response == Removed).then_some(Exclusion::Report);
         }
@@ -86,7 +93,7 @@ impl Admission {
 
 #[cfg(test)]
 mod tests {
-    use super::PeerResponse::{Absent, Accepted, Refused, Removed};
+    use super::PeerResponse::{Absent, Accepted, Outdated, Refused, Removed};
     use super::*;
     use crate::runtime::peers::members::tests::snapshot;
 
@@ -110,6 +117,8 @@ mod tests {
         assert_eq!(after(true, &[(2, Accepted), (5, Removed)]), None);
         assert_eq!(after(true, &[(2, Accepted), (4, Removed), (5, Removed)]), Some(Exclusion::Stop));
         assert_eq!(after(false, &[(5, Removed)]), Some(Exclusion::Report));
+        assert_eq!(after(false, &[(2, Outdated), (3, Outdated)]), None);
+        assert_eq!(after(false, &[2, 3, 4].map(|node| (node, Outdated))), Some(Exclusion::ExitOutdated));
     }
 
     #[test]

@@ -40,6 +40,7 @@ use chronik_net::peer::handshake::{
 };
 use chronik_net::peer::listener::MovedLink;
 use chronik_net::peer::security::{LinkSecurity, LinkTls};
+use chronik_net::peer::start_id::is_outdated_copy;
 use chronik_net::peer::{
     ClusterId, DownReason, Frame, FrameSink, Identity, IncomingLinks, Link, LinkEvent, NotSentReason,
     PeerConfig, PeerInfo, Registry, RejectionCode,
@@ -118,6 +119,7 @@ impl PeerNetwork {
             members::members(&configured, snapshot, incarnation),
             security,
         );
+        registry.set_registrations(registrations(snapshot));
         Arc::new(Self {
             node: NodeId(own_identity.node),
             incarnation,
@@ -153,8 +155,14 @@ impl PeerNetwork {
     }
 
     fn set_members(&self, snapshot: &Snapshot) {
+        self.registry.set_registrations(registrations(snapshot));
         self.registry.set_members(members::members(&self.configured_peers, snapshot, self.incarnation));
     }
+}
+
+/// Returns the directory id and the incarnation id of each registered node.
+fn registrations(snapshot: &Snapshot) -> impl Iterator<Item = (Uuid, Uuid)> {
+    snapshot.brokers.values().map(|broker| (broker.directory, broker.incarnation))
 }
 
 /// Counts of lost frames.
@@ -432,6 +440,7 @@ impl Peers {
             LinkEvent::Up(_) => PeerResponse::Accepted,
             LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } => match rejection.code {
                 RejectionCode::Removed => PeerResponse::Removed,
+                RejectionCode::Directory if is_outdated_copy(rejection) => PeerResponse::Outdated,
                 RejectionCode::Directory | RejectionCode::Stranger => PeerResponse::Refused,
                 _ => PeerResponse::Absent,
             },
@@ -450,6 +459,16 @@ impl Peers {
                 );
                 // The main thread outlives this shard.
                 let _ = self.notices.send(Notice::Stop("removal"));
+            }
+            Some(Exclusion::ExitOutdated) => {
+                // Hold the lock until exit, so that no other thread logs after this line.
+                let _stderr = std::io::stderr().lock();
+                tracing::error!(
+                    "the data directory of node {own_node} is an outdated copy: the node has since run on another copy of it. \
+                     Mount its disk and start it again. If that disk is lost, move this directory aside and start the node \
+                     with an empty data directory (and an empty wal_dir, if set); the other nodes then fill it"
+                );
+                std::process::exit(1)
             }
             Some(Exclusion::Exit) => {
                 // Hold the lock until exit, so that no other thread logs after this line.

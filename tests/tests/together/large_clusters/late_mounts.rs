@@ -75,6 +75,53 @@ fn nodes_on_replaced_directories_are_named_while_there_is_no_active_controller()
     assert_eq!(cluster.readable("t"), 10);
 }
 
+#[test]
+fn the_original_under_a_disk_that_it_was_copied_to_never_serves_or_votes() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("copied-directories");
+    cluster.allow_in_log("outdated copy");
+    cluster.create_on_nodes("t", &[&[3, 2, 1]], &[]);
+    cluster.create_on_nodes("only", &[&[3]], &[]);
+    let fill =
+        |cluster: &Cluster| ["t", "only"].into_iter().for_each(|topic| cluster.fill(topic, 0, 10, 100));
+    fill(&cluster);
+    let other_copy = |cluster: &Cluster, node: i32| cluster.directory().join(format!("copy{node}"));
+    for node in [2, 3] {
+        cluster.stop(node);
+        program::run(
+            "cp",
+            Command::new("cp").arg("-a").arg(cluster.data_dir(node)).arg(other_copy(&cluster, node)),
+        );
+        cluster.restart(node);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+    }
+    fill(&cluster);
+    let swap_copies = |cluster: &Cluster| {
+        for node in [2, 3] {
+            let aside = cluster.directory().join("aside");
+            fs::rename(cluster.data_dir(node), &aside).unwrap();
+            fs::rename(other_copy(cluster, node), cluster.data_dir(node)).unwrap();
+            fs::rename(&aside, other_copy(cluster, node)).unwrap();
+        }
+    };
+
+    // No leader survives that could notice the missing entries, and the two copies are a majority of `t`.
+    (1..=5).for_each(|node| cluster.kill(node));
+    swap_copies(&cluster);
+    [1, 4, 5].into_iter().for_each(|node| cluster.spawn(node));
+    for _ in 0..2 {
+        [2, 3].into_iter().for_each(|node| cluster.spawn(node));
+        for node in [2, 3] {
+            eventually("the copy has exited", FORMATION_TIMEOUT, || cluster.has_exited(node));
+            assert!(cluster.log(node).lines().last().unwrap().contains("is an outdated copy"));
+        }
+    }
+    swap_copies(&cluster);
+    [2, 3].into_iter().for_each(|node| cluster.spawn(node));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(["t", "only"].map(|topic| cluster.readable(topic)), [20, 20]);
+}
+
 fn wait_until_named(cluster: &mut Cluster) {
     for (reporter, node) in [(1, 1), (4, 1), (4, 2), (4, 3)] {
         let cause = format!("node {node} cannot vote");
