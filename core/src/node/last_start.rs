@@ -112,4 +112,10 @@ mod tests {
         disk.set_faults(SimFaults { capacity: Some(disk.used_bytes()), ..SimFaults::default() });
         assert_eq!(start(History::Registered(second)), None);
     }
+
+    #[test]
+    fn the_first_format_is_read() {
+        let fixture = include_bytes!("../../../tests/fixtures/94b9e10.last-start");
+        assert_eq!(decode(fixture), StartId::new(7, 654_321));
+    }
 }
