@@ -7,8 +7,8 @@
 //! token=<decimal>
 //! checksum=<CRC-32C of the lines above, hexadecimal>
 //! ```
-//! Invariants: a start's id is durable before any peer sees it. A file that is lost, or cannot be written, never stops a node:
-//! that start is not checked.
+//! Invariants: a start's id is durable before any peer sees it. The file never stops a node: if it is lost, that start is not
+//! checked, and if it cannot be written, the previous start is repeated.
 
 use std::path::Path;
 
@@ -70,8 +70,8 @@ fn record(disk: &dyn Disk, path: &Path, history: History) -> Option<StartId> {
     let start = StartId::after(previous, rand::random());
     if let Err(error) = replace_file(disk, path, encode(start).as_bytes()) {
         let path = path.display();
-        tracing::warn!(%path, %error, "cannot record this start, so the cluster would accept an older copy of this directory");
-        return None;
+        tracing::warn!(%path, %error, "cannot record this start, so the cluster would accept a copy from just before it");
+        return stored;
     }
     is_certain.then_some(start)
 }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupt_file_or_a_full_disk_leaves_one_start_unchecked() {
+    fn a_corrupt_file_leaves_one_start_unchecked_and_a_full_disk_repeats_the_last() {
         let disk = SimDisk::new(1);
         let start = |history| record(&disk, Path::new(PATH), history);
         assert_eq!(start(History::Unknown), None);
@@ -110,7 +110,7 @@ mod tests {
         let second = start(History::Unnumbered).unwrap();
         assert_eq!(second.parts().0, 2);
         disk.set_faults(SimFaults { capacity: Some(disk.used_bytes()), ..SimFaults::default() });
-        assert_eq!(start(History::Registered(second)), None);
+        assert_eq!(start(History::Registered(second)), Some(second));
     }
 
     #[test]

@@ -274,7 +274,15 @@ impl Registry {
     #[doc(hidden)]
     pub fn set_registrations(&self, registrations: impl Iterator<Item = (Uuid, Uuid)>) {
         let start_of = |(directory, incarnation)| Some((directory, StartId::of_registration(incarnation)?));
-        self.lock().starts = registrations.filter_map(start_of).collect();
+        let mut state = self.lock();
+        state.starts = registrations.filter_map(start_of).collect();
+        // This node may have accepted a copy while its own metadata was behind.
+        for claim in state.claims.active.values() {
+            let start = state.starts.get(&claim.directory);
+            if start.is_some_and(|start| start.check_handshake(claim.key.0, claim.incarnation).is_err()) {
+                claim.superseded.store(true, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Records that a node of another cluster has tried to connect. One with the id of a registered node is left out,
