@@ -199,11 +199,9 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
     match &args.command {
         ClusterCommand::Status => {
             let view = status::without_silent_nodes(view, &access);
-            Ok(balancer::with_summary(
-                status::status(&view, &ShardLayout::read(&view, &access)),
-                &view,
-                &access,
-            ))
+            let layout = ShardLayout::read(&view, &access);
+            let view = status::without_former_leaders(view, &access, |node| layout.shard_count(node) > 0);
+            Ok(balancer::with_summary(status::status(&view, &layout), &view, &access))
         }
         ClusterCommand::Health => {
             let (view, responses) = status::query_until_converged(view, &access);

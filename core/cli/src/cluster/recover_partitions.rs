@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use chronik_core_config::cli::ClientArgs;
 use chronik_core_health::recovery::{PartitionRecovery, RecoveryAction, RecoveryRequest, RecoveryRun};
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::{Client, Deadline};
 use chronik_net_client::error::error_text;
 use chronik_net_codec::{ApiKey, tags};
@@ -19,8 +20,8 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 use serde_json::json;
 
-use super::view::View;
-use super::{Failure, Outcome, access, print_outcome, print_progress, table};
+use super::view::{Partition, View};
+use super::{Failure, Outcome, access, print_outcome, print_progress, status, table};
 
 /// Timeout of one request, in milliseconds.
 const REQUEST_TIMEOUT_MS: i32 = 20_000;
@@ -101,7 +102,8 @@ pub fn run(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
 }
 
 fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64) -> Result<Outcome, Failure> {
-    let mut client = Client::new(&access::from_args(client)?);
+    let access = access::from_args(client)?;
+    let mut client = Client::new(&access);
     let timeout = Duration::from_secs(timeout_secs);
     let (deadline, mut run, mut error) = (Deadline::after(timeout), RecoveryRun::new(args.request()), None);
     let preview = RecoveryRequest { accepts_loss: false, ..args.request() };
@@ -140,7 +142,26 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
         error =
             wait_for_leaders(&mut client, &run.results, deadline).err().map(|failure| failure.to_string());
     }
-    Ok(outcome(args, &run.results, error))
+    let leaderless =
+        if run.results.is_empty() { leaderless_partitions(args, &mut client, &access)? } else { Vec::new() };
+    Ok(outcome(args, &run.results, &leaderless, error))
+}
+
+/// Returns the selected partitions that have no leader. The controller leaves out those whose replicas are up, even if
+/// they cannot reach each other.
+fn leaderless_partitions(
+    args: &RecoverPartitionsArgs,
+    client: &mut Client,
+    access: &ConnectionSettings,
+) -> Result<Vec<String>, Failure> {
+    let mut view = View::read(client)?;
+    view.partitions.retain(|one| {
+        (args.topic.is_empty() || args.topic.contains(&one.topic))
+            && (args.partition.is_empty() || args.partition.contains(&one.index))
+            && (args.dead_nodes.is_empty() || one.replicas.iter().any(|node| args.dead_nodes.contains(node)))
+    });
+    let view = status::without_former_leaders(view, access, |_| true);
+    Ok(view.offline().map(Partition::name).collect())
 }
 
 fn send(
@@ -276,7 +297,12 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
     ]
 }
 
-fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: Option<String>) -> Outcome {
+fn outcome(
+    args: &RecoverPartitionsArgs,
+    results: &[PartitionRecovery],
+    leaderless: &[String],
+    error: Option<String>,
+) -> Outcome {
     let (recovered, blocked): (Vec<_>, Vec<_>) = results.iter().partition(|result| is_recovered(result));
     let affected = Vec::from_iter(results.iter().filter(|result| has_loss(result)));
     let mut warnings = Vec::new();
@@ -339,6 +365,13 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
     let is_affected = |topic: &str| affected.iter().any(|result| result.topic == topic);
     let internal = INTERNAL_TOPICS.iter().filter(|(topic, _)| is_affected(topic));
     warnings.extend(internal.map(|(topic, effect)| format!("{topic}: {effect}")));
+    warnings.extend(leaderless.first().map(|first| {
+        format!(
+            "{} partition(s) have no leader, including {first}. If this lasts, their replicas may be unable to reach each \
+             other: `cluster health` names the cause",
+            leaderless.len()
+        )
+    }));
     warnings.iter().for_each(|warning| _ = writeln!(text, "warning: {warning}"));
     for result in &blocked {
         _ = writeln!(
@@ -351,6 +384,9 @@ fn outcome(args: &RecoverPartitionsArgs, results: &[PartitionRecovery], error: O
     let counts = format!("{} partition(s)", affected.len());
     let summary = match (&error, args.accept_loss) {
         (Some(error), _) => format!("the recovery of {counts} has begun, but is not complete: {error}"),
+        _ if !leaderless.is_empty() => {
+            "nothing to recover: every selected partition has enough replicas that are up".to_owned()
+        }
         _ if results.is_empty() => {
             "nothing to recover: every selected partition has a leader, or can elect one".to_owned()
         }
@@ -404,7 +440,7 @@ mod tests {
                 discard_objects: false,
                 use_survivor: false,
             };
-            let Outcome { text, is_ok, .. } = outcome(&args, &results, None);
+            let Outcome { text, is_ok, .. } = outcome(&args, &results, &[], None);
             for part in ["UP TO ALL RECORDS", "switch off", "groups may resume", "stays offline", summary] {
                 assert!(text.contains(part), "{part}: {text}");
             }

@@ -213,6 +213,32 @@ fn partitions_count_as_offline_also_without_an_active_controller() {
 }
 
 #[test]
+fn partitions_whose_replicas_cannot_reach_each_other_count_as_offline() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("cut-link", Options::five_nodes().with_proxies());
+    // More partitions than a health condition names, and one that keeps its majority.
+    cluster.create_on_nodes("two", &[[4, 5].as_slice(); 12], &[]);
+    cluster.create_on_nodes("three", &[&[3, 4, 5]], &[]);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.network_faults().block_between(4, 5);
+    cluster.wait("the partitions count as offline", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("(12 offline")
+    });
+    cluster.wait("a recovery says that they have no leader", FORMATION_TIMEOUT, |cluster| {
+        let (_, output) = cluster.try_command("cluster recover-partitions --topic two --dry-run");
+        output.contains("12 partition(s) have no leader") && !output.contains("can elect one")
+    });
+    cluster.wait("a recovery ignores the topics that are not selected", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster recover-partitions --topic three --dry-run").1.contains("can elect one")
+    });
+    cluster.network_faults().heal();
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.wait("no partition counts as offline", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("(0 offline")
+    });
+}
+
+#[test]
 fn a_corrupt_replica_that_stays_is_repaired_although_a_move_was_running() {
     let _machine = lock::machine_shared();
     let mut cluster = start("shrink-during-move");

@@ -25,25 +25,28 @@ pub(in crate::cluster) fn read(
     responses: &Responses,
     access: &ConnectionSettings,
 ) -> NodeConditions {
+    let responding =
+        view.nodes.iter().filter(|(id, _)| !view.is_denied && responses.get(id).is_some_and(Result::is_ok));
+    responding.map(|(id, node)| (*id, query(&node.address, access))).collect()
+}
+
+/// Returns whether a node reports partitions that are offline. An election or a move is not reported.
+pub(super) fn reports_offline_partitions(address: &str, access: &ConnectionSettings) -> bool {
+    query(address, access).is_ok_and(|found| found.iter().any(|one| one.is(Kind::PartitionsOffline)))
+}
+
+fn query(address: &str, access: &ConnectionSettings) -> Result<Conditions, String> {
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
         .with_unknown_tagged_field(tags::ACTIVITY, bytes::Bytes::new());
-    let query = |address: &str| {
-        let response: Option<DescribeLogDirsResponse> =
-            Client::send_to_node(address, access, ApiKey::DescribeLogDirs, &request)
-                .map_err(|error| error.to_string())?;
-        let Some(json) =
-            response.and_then(|mut response| response.unknown_tagged_fields.remove(&tags::ACTIVITY))
-        else {
-            return Ok(Conditions::default());
-        };
-        serde_json::from_slice(&json)
-            .map(|report: Report| report.conditions)
-            .map_err(|error| error.to_string())
+    let response: Option<DescribeLogDirsResponse> =
+        Client::send_to_node(address, access, ApiKey::DescribeLogDirs, &request)
+            .map_err(|error| error.to_string())?;
+    let Some(json) = response.and_then(|mut response| response.unknown_tagged_fields.remove(&tags::ACTIVITY))
+    else {
+        return Ok(Conditions::default());
     };
-    let responding =
-        view.nodes.iter().filter(|(id, _)| !view.is_denied && responses.get(id).is_some_and(Result::is_ok));
-    responding.map(|(id, node)| (*id, query(&node.address))).collect()
+    serde_json::from_slice(&json).map(|report: Report| report.conditions).map_err(|error| error.to_string())
 }
 
 /// Returns whether a majority of the nodes has reported its conditions, without `no_controller`.

@@ -11,12 +11,14 @@ use chronik_text::terminal::printable;
 use kafka_protocol::messages::MetadataResponse;
 use serde_json::{Value, json};
 
+pub(super) use self::former_leaders::without_former_leaders;
 use super::layout::{ShardLayout, ShardUsage};
 use super::view::{DESCRIBE_DENIED_MESSAGE, Node, Partition, View, all_topics};
 use super::{Outcome, table};
 
 pub(super) mod certificates;
 pub(super) mod conditions;
+mod former_leaders;
 pub(super) mod policy;
 
 /// Maximum number of partitions named per problem. The reported count always includes all of them.

@@ -1,0 +1,79 @@
+//! Finds the partitions that are offline although Metadata names a leader, for `cluster status` and `cluster
+//! recover-partitions`. Blocking.
+//!
+//! Invariant: an election or a move never makes a partition count as offline.
+
+use std::collections::BTreeSet;
+
+use chronik_net_client::access::ConnectionSettings;
+use chronik_net_client::client::Client;
+use chronik_net_codec::ApiKey;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, ListOffsetsResponse, TopicName};
+use kafka_protocol::protocol::StrBytes;
+
+use super::{CONVERGENCE_TIMEOUT, conditions};
+use crate::cluster::view::{Node, Partition, View};
+
+/// The timestamp that selects the end of a log in ListOffsets.
+const LATEST_TIMESTAMP: i64 = -1;
+
+/// Removes the leaders that have stepped down without a successor, as when the replicas cannot reach each other. Metadata
+/// keeps naming such a leader while its node is up.
+///
+/// Only a node that reports offline partitions is probed, because its report does not name them all. It must reject a
+/// partition twice, with no successor in between, so that an election or a move does not count.
+pub(in crate::cluster) fn without_former_leaders(
+    mut view: View,
+    access: &ConnectionSettings,
+    is_responding: impl Fn(i32) -> bool,
+) -> View {
+    let mut suspects = Vec::new();
+    for (id, node) in view.nodes.iter().filter(|(id, node)| node.is_up && is_responding(**id)) {
+        let led = Vec::from_iter(view.partitions.iter().filter(|one| one.leader == Some(*id)));
+        if !led.is_empty() && conditions::reports_offline_partitions(&node.address, access) {
+            suspects.push((node, rejected_partitions(node, access, led)));
+        }
+    }
+    suspects.retain(|(_, partitions)| !partitions.is_empty());
+    if suspects.is_empty() {
+        return view;
+    }
+    std::thread::sleep(CONVERGENCE_TIMEOUT);
+    let Ok(newer) = View::read(&mut Client::new(access)) else { return view };
+    let lacks_successor = |old: &&Partition| {
+        let key = (&old.topic, old.index);
+        let found = newer.partitions.binary_search_by(|one| (&one.topic, one.index).cmp(&key));
+        found.is_ok_and(|at| [None, old.leader].contains(&newer.partitions[at].leader))
+    };
+    let rejected = suspects.into_iter().flat_map(|(node, led)| rejected_partitions(node, access, led));
+    let offline: BTreeSet<String> = rejected.filter(lacks_successor).map(Partition::name).collect();
+    for partition in view.partitions.iter_mut().filter(|one| offline.contains(&one.name())) {
+        partition.leader = None;
+    }
+    view
+}
+
+/// Returns those of the partitions of which a node says that it is not the leader. They must be sorted by topic.
+fn rejected_partitions<'a>(
+    node: &Node,
+    access: &ConnectionSettings,
+    mut partitions: Vec<&'a Partition>,
+) -> Vec<&'a Partition> {
+    let topics = partitions.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
+        let rows = of_topic.iter().map(|one| {
+            ListOffsetsPartition::default().with_partition_index(one.index).with_timestamp(LATEST_TIMESTAMP)
+        });
+        let name = TopicName(StrBytes::from_string(of_topic[0].topic.clone()));
+        ListOffsetsTopic::default().with_name(name).with_partitions(rows.collect())
+    });
+    let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(topics.collect());
+    let response: Option<ListOffsetsResponse> =
+        Client::send_to_node(&node.address, access, ApiKey::ListOffsets, &request).ok().flatten();
+    // The response keeps the order of the request.
+    let mut rows = response.into_iter().flat_map(|one| one.topics).flat_map(|topic| topic.partitions);
+    let not_leader = ResponseError::NotLeaderOrFollower.code();
+    partitions.retain(|_| rows.next().is_some_and(|row| row.error_code == not_leader));
+    partitions
+}
