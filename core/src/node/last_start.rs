@@ -83,12 +83,10 @@ mod tests {
 
     use super::*;
 
-    const PATH: &str = "/last-start";
-
     #[test]
     fn a_start_is_repeated_until_it_is_registered() {
         let disk = SimDisk::new(1);
-        let start = |history| record(&disk, Path::new(PATH), history);
+        let start = |history| record(&disk, Path::new(FILE_NAME), history);
         let first = start(History::Unnumbered).unwrap();
         assert_eq!([start(History::Unnumbered), start(History::Unknown)], [Some(first); 2]);
         let second = start(History::Registered(first)).unwrap();
@@ -102,10 +100,10 @@ mod tests {
     #[test]
     fn a_corrupt_file_leaves_one_start_unchecked_and_a_full_disk_repeats_the_last() {
         let disk = SimDisk::new(1);
-        let start = |history| record(&disk, Path::new(PATH), history);
+        let start = |history| record(&disk, Path::new(FILE_NAME), history);
         assert_eq!(start(History::Unknown), None);
         let first = start(History::Unnumbered).unwrap();
-        disk.flip_bit(Path::new(PATH), "version=1\nnumber=".len() as u64, 1);
+        disk.flip_bit(Path::new(FILE_NAME), "version=1\nnumber=".len() as u64, 1);
         assert_eq!(start(History::Registered(first)), None);
         let second = start(History::Unnumbered).unwrap();
         assert_eq!(second.parts().0, 2);
