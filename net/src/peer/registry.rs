@@ -285,6 +285,13 @@ impl Registry {
         }
     }
 
+    /// Returns the incarnation in the handshake of the process to which a shard is connected. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn connected_incarnation(&self, node: i32, shard: u16) -> Option<u64> {
+        self.lock().claims.active.get(&(node, Direction::Out, shard)).map(|claim| claim.incarnation)
+    }
+
     /// Records that a node of another cluster has tried to connect. One with the id of a registered node is left out,
     /// because that node already counts as unreachable.
     pub(super) fn record_other_cluster(&self, node: i32, now_ms: u64) {

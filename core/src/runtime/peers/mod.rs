@@ -24,6 +24,7 @@ mod admission;
 mod members;
 mod presence;
 pub(crate) mod relay;
+mod vote_gate;
 mod wire;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -40,7 +41,7 @@ use chronik_net::peer::handshake::{
 };
 use chronik_net::peer::listener::MovedLink;
 use chronik_net::peer::security::{LinkSecurity, LinkTls};
-use chronik_net::peer::start_id::is_outdated_copy;
+use chronik_net::peer::start_id::{StartId, is_outdated_copy};
 use chronik_net::peer::{
     ClusterId, DownReason, Frame, FrameSink, Identity, IncomingLinks, Link, LinkEvent, NotSentReason,
     PeerConfig, PeerInfo, Registry, RejectionCode,
@@ -53,6 +54,7 @@ use uuid::Uuid;
 
 use self::admission::{Admission, Exclusion, PeerResponse};
 use self::members::Addresses;
+use self::vote_gate::VoteGate;
 use crate::config::endpoint::Endpoint;
 use crate::config::timing::RaftTiming;
 use crate::metadata::command::KAFKA_4_4_USED;
@@ -206,6 +208,7 @@ pub struct Peers {
     /// The time at which an established connection last went down, by node.
     disconnected_at_ms: RefCell<BTreeMap<NodeId, u64>>,
     admission: RefCell<Admission>,
+    vote_gate: RefCell<VoteGate>,
     /// The metadata snapshot from which the connections and members were derived.
     applied_snapshot: RefCell<Option<Arc<Snapshot>>>,
     stats: Cell<PeerStats>,
@@ -237,6 +240,7 @@ impl Peers {
             addresses: RefCell::default(),
             disconnected_at_ms: RefCell::default(),
             admission: RefCell::default(),
+            vote_gate: RefCell::default(),
             applied_snapshot: RefCell::default(),
             stats: Cell::default(),
             serve: OnceCell::new(),
@@ -273,6 +277,11 @@ impl Peers {
 
     /// Queues the messages from a shard step. They are sent when the pump yields.
     pub fn send(&self, messages: Vec<PeerOut>) {
+        let messages = self.vote_gate.borrow_mut().pass(
+            messages,
+            || self.is_accepted(),
+            |node| self.is_registered(node),
+        );
         if messages.is_empty() {
             return;
         }
@@ -323,6 +332,26 @@ impl Peers {
             });
         }
         self.update_stats(|stats| stats.unsent_frames += unsent);
+    }
+
+    /// Returns whether this process is registered, or is a majority together with the nodes that have accepted this shard.
+    fn is_accepted(&self) -> bool {
+        let Some(network) = &self.network else { return true };
+        let (snapshot, outgoing) = (self.router.snapshot(), self.outgoing.borrow());
+        let is_up = |node: &&NodeId| outgoing.get(node).is_some_and(|one| one.link.shard_count().is_some());
+        2 * (snapshot.brokers.keys().filter(is_up).count() + 1) > snapshot.brokers.len()
+            || snapshot.brokers.get(&network.node).is_some_and(|own| own.incarnation == network.incarnation)
+    }
+
+    /// Returns whether the connected process of a node is the registered one. An older release always counts as that,
+    /// because its handshake does not say.
+    fn is_registered(&self, node: NodeId) -> bool {
+        let registered = self.router.snapshot().brokers.get(&node).map(|broker| broker.incarnation);
+        registered.zip(self.network.as_ref()).is_some_and(|(registered, network)| {
+            StartId::of_registration(registered).is_none()
+                || network.registry.connected_incarnation(node.0, self.shard.0)
+                    == Some(registered.as_u64_pair().1)
+        })
     }
 
     /// Applies new metadata, in which nodes may have joined, left or changed address.

@@ -122,6 +122,40 @@ fn the_original_under_a_disk_that_it_was_copied_to_never_serves_or_votes() {
     assert_eq!(["t", "only"].map(|topic| cluster.readable(topic)), [20, 20]);
 }
 
+#[test]
+fn an_outdated_copy_elects_no_leader_with_a_node_that_has_missed_its_start() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("copy-and-lagging-node");
+    cluster.allow_in_log("outdated copy");
+    cluster.create_on_nodes("t", &[&[2, 3, 1]], &[]);
+    cluster.fill("t", 0, 10, 100);
+    let (original, disk) = (cluster.directory().join("original"), cluster.directory().join("disk"));
+    [1, 3].into_iter().for_each(|node| _ = cluster.stop(node));
+    program::run("cp", Command::new("cp").arg("-a").arg(cluster.data_dir(3)).arg(&original));
+    cluster.restart(3);
+    cluster.fill("t", 0, 10, 100);
+    (2..=5).for_each(|node| cluster.kill(node));
+    fs::rename(cluster.data_dir(3), &disk).unwrap();
+    fs::rename(&original, cluster.data_dir(3)).unwrap();
+
+    [1, 3].into_iter().for_each(|node| cluster.spawn(node));
+    for node in [1, 3] {
+        cluster.wait("the node runs without a controller", FORMATION_TIMEOUT, |cluster| {
+            let body = cluster.health(node).map(|health| health.body.to_string());
+            body.is_some_and(|body| body.contains("no_controller"))
+        });
+    }
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!([1, 3].map(|node| http::metric(&cluster.admin_address(node), "chronik_leaders ")), [0.0; 2]);
+    [2, 4, 5].into_iter().for_each(|node| cluster.spawn(node));
+    eventually("the copy has exited", FORMATION_TIMEOUT, || cluster.has_exited(3));
+    cluster.wipe(3);
+    fs::rename(&disk, cluster.data_dir(3)).unwrap();
+    cluster.spawn(3);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 20);
+}
+
 fn wait_until_named(cluster: &mut Cluster) {
     for (reporter, node) in [(1, 1), (4, 1), (4, 2), (4, 3)] {
         let cause = format!("node {node} cannot vote");
