@@ -34,14 +34,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
 use chronik_net::acceptor::Accepted;
-use chronik_net::codec::peer_protocol::REGISTRY_FROM;
+use chronik_net::codec::peer_protocol::{RECOVERY_FROM, REGISTRY_FROM};
 use chronik_net::peer::handshake::{
     CLIENT_METRICS_FROM, COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, MIRRORS_FROM, SECURITY_FROM,
     TIERING_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
 };
 use chronik_net::peer::listener::MovedLink;
 use chronik_net::peer::security::{LinkSecurity, LinkTls};
-use chronik_net::peer::start_id::{StartId, is_outdated_copy};
+use chronik_net::peer::start_id::is_outdated_copy;
 use chronik_net::peer::{
     ClusterId, DownReason, Frame, FrameSink, Identity, IncomingLinks, Link, LinkEvent, NotSentReason,
     PeerConfig, PeerInfo, Registry, RejectionCode,
@@ -209,6 +209,8 @@ pub struct Peers {
     disconnected_at_ms: RefCell<BTreeMap<NodeId, u64>>,
     admission: RefCell<Admission>,
     vote_gate: RefCell<VoteGate>,
+    /// The handshakes of the nodes that have accepted this shard's connection.
+    connected: RefCell<BTreeMap<NodeId, PeerInfo>>,
     /// The metadata snapshot from which the connections and members were derived.
     applied_snapshot: RefCell<Option<Arc<Snapshot>>>,
     stats: Cell<PeerStats>,
@@ -241,6 +243,7 @@ impl Peers {
             disconnected_at_ms: RefCell::default(),
             admission: RefCell::default(),
             vote_gate: RefCell::default(),
+            connected: RefCell::default(),
             applied_snapshot: RefCell::default(),
             stats: Cell::default(),
             serve: OnceCell::new(),
@@ -337,9 +340,12 @@ impl Peers {
     /// Returns whether this process is registered, or is a majority together with the nodes that have accepted this shard.
     fn is_accepted(&self) -> bool {
         let Some(network) = &self.network else { return true };
-        let (snapshot, outgoing) = (self.router.snapshot(), self.outgoing.borrow());
-        let is_up = |node: &&NodeId| outgoing.get(node).is_some_and(|one| one.link.shard_count().is_some());
-        2 * (snapshot.brokers.keys().filter(is_up).count() + 1) > snapshot.brokers.len()
+        let (snapshot, connected) = (self.router.snapshot(), self.connected.borrow());
+        // A node on an empty directory knows of no start, and accepts every copy.
+        let accepting = snapshot.brokers.iter().filter(|(node, broker)| {
+            connected.get(node).is_some_and(|peer| peer.directory == broker.directory)
+        });
+        2 * (accepting.count() + 1) > snapshot.brokers.len()
             || snapshot.brokers.get(&network.node).is_some_and(|own| own.incarnation == network.incarnation)
     }
 
@@ -347,11 +353,11 @@ impl Peers {
     /// because its handshake does not say.
     fn is_registered(&self, node: NodeId) -> bool {
         let registered = self.router.snapshot().brokers.get(&node).map(|broker| broker.incarnation);
-        registered.zip(self.network.as_ref()).is_some_and(|(registered, network)| {
-            StartId::of_registration(registered).is_none()
-                || network.registry.connected_incarnation(node.0, self.shard.0)
+        self.connected.borrow().get(&node).is_some_and(|peer| peer.version < RECOVERY_FROM)
+            || registered.zip(self.network.as_ref()).is_some_and(|(registered, network)| {
+                network.registry.connected_incarnation(node.0, self.shard.0)
                     == Some(registered.as_u64_pair().1)
-        })
+            })
     }
 
     /// Applies new metadata, in which nodes may have joined, left or changed address.
@@ -423,6 +429,7 @@ impl Peers {
             let is_kept = addresses.contains_key(node);
             if !is_kept {
                 outgoing.link.stop();
+                self.connected.borrow_mut().remove(node);
             }
             is_kept
         });
@@ -516,6 +523,7 @@ impl Peers {
         let on_event = move |event| {
             let Some(peers) = peers.upgrade() else { return };
             if matches!(event, LinkEvent::Down { .. }) {
+                peers.connected.borrow_mut().remove(&node);
                 peers.forget_advertised_address(node);
                 if reported.get() == ReportedState::Up {
                     peers.disconnected_at_ms.borrow_mut().insert(node, clock::monotonic_ms());
@@ -526,6 +534,7 @@ impl Peers {
                 peers.check_admission(node, &event);
             }
             if let LinkEvent::Up(peer) = &event {
+                peers.connected.borrow_mut().insert(node, peer.clone());
                 peers.router.send(peers.shard, Message::Event(Event::NodeShards(node, peer.shard_count)));
             }
             let older_version = match &event {

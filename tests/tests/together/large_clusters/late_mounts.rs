@@ -129,6 +129,7 @@ fn an_outdated_copy_elects_no_leader_with_a_node_that_has_missed_its_start() {
     let _machine = lock::machine_shared();
     let mut cluster = start("copy-and-lagging-node");
     cluster.allow_in_log("outdated copy");
+    cluster.allow_in_log("its data directory is empty");
     cluster.create_on_nodes("t", &[&[2, 3, 1]], &[]);
     cluster.fill("t", 0, 10, 100);
     let (original, disk) = (cluster.directory().join("original"), cluster.directory().join("disk"));
@@ -140,7 +141,10 @@ fn an_outdated_copy_elects_no_leader_with_a_node_that_has_missed_its_start() {
     fs::rename(cluster.data_dir(3), &disk).unwrap();
     fs::rename(&original, cluster.data_dir(3)).unwrap();
 
-    [1, 3].into_iter().for_each(|node| cluster.spawn(node));
+    // Node 4 has no disk either, so it accepts the copy too.
+    let disk_of_4 = cluster.directory().join("disk4");
+    fs::rename(cluster.data_dir(4), &disk_of_4).unwrap();
+    [1, 3, 4].into_iter().for_each(|node| cluster.spawn(node));
     for node in [1, 3] {
         cluster.wait("the node runs without a controller", FORMATION_TIMEOUT, |cluster| {
             let body = cluster.health(node).map(|health| health.body.to_string());
@@ -149,6 +153,9 @@ fn an_outdated_copy_elects_no_leader_with_a_node_that_has_missed_its_start() {
     }
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!([1, 3].map(|node| http::metric(&cluster.admin_address(node), "chronik_leaders ")), [0.0; 2]);
+    cluster.kill(4);
+    cluster.wipe(4);
+    fs::rename(&disk_of_4, cluster.data_dir(4)).unwrap();
     [2, 4, 5].into_iter().for_each(|node| cluster.spawn(node));
     eventually("the copy has exited", FORMATION_TIMEOUT, || cluster.has_exited(3));
     cluster.wipe(3);
