@@ -37,8 +37,6 @@ fn nodes_on_replaced_directories_are_named_while_there_is_no_active_controller()
     let mut cluster = start("replaced-directories");
     cluster.allow_in_log("its data directory is empty");
     cluster.allow_in_log("is registered with data directory");
-    // A node that restarts at once may find its previous process still counted as running.
-    cluster.allow_in_log("is already running with another data directory");
     cluster.create_on_nodes("t", &[&[1, 4, 5]], &[]);
     cluster.fill("t", 0, 10, 100);
     let other_directory = |cluster: &Cluster, node: i32| cluster.directory().join(format!("disk{node}"));

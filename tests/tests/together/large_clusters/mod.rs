@@ -31,8 +31,14 @@ use chronik_tests::{http, lock, paths, program};
 
 const SMALL_SEGMENTS: [(&str, &str); 1] = [("segment.bytes", "1048576")];
 
+/// A node that restarts at once on another directory logs this until its previous process no longer counts as running.
+const PREVIOUS_PROCESS_ERROR: &str = "is already running with another data directory";
+
 fn start(name: &str) -> Cluster {
-    Cluster::start_with(name, Options::five_nodes().kafka("log.scrub.bytes.per.second", "0"))
+    let mut cluster =
+        Cluster::start_with(name, Options::five_nodes().kafka("log.scrub.bytes.per.second", "0"));
+    cluster.allow_in_log(PREVIOUS_PROCESS_ERROR);
+    cluster
 }
 
 fn oldest_segment(cluster: &Cluster, node: i32) -> PathBuf {
@@ -135,6 +141,7 @@ fn start_late_beside_two_dead_nodes(are_silent: bool) {
     let mut options = Options::five_nodes();
     options.settings.push("election_timeout_ms = 3000".to_owned());
     let mut cluster = Cluster::start_with("late-voter", options);
+    cluster.allow_in_log(PREVIOUS_PROCESS_ERROR);
     cluster.allow_in_log("its data directory is empty");
     let status = cluster.run_command("cluster status");
     let controller = (1..=5).find(|node| status.contains(&format!("active controller {node}"))).unwrap();

@@ -17,6 +17,7 @@ fn repair_nodes_1_and_2(cluster: &mut Cluster) {
         repair_log(cluster, node);
         cluster.spawn(node);
     }
+    (1..=2).for_each(|node| _ = cluster.wait_responding(node, FORMATION_TIMEOUT));
     wait_for_problem(cluster, "lack their oldest records");
 }
 
