@@ -1,5 +1,5 @@
 //! Sizes the disk reserve and the WAL segments for the node's file systems. Runs on the main thread at
-//! startup.
+//! startup; the shards and the directory checks also read the free space here.
 //!
 //! Invariant: the default reserve takes at most an eighth of its file system. So do the WALs of all shards
 //! together, counted at their usual four segments each, unless the segments are already at their minimum

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use chronik_net::rt::executor::sleep;
 use chronik_wal::lock::DirectoryLock;
 
-/// Interval between the checks that nobody has requested.
+/// Interval between the periodic checks, which run while no health report requests one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum time that a report waits for its check.
