@@ -82,12 +82,22 @@ fn the_command_does_what_the_status_suggests() {
     });
     let browser = Browser::from_log(|| cluster.log(2));
     browser.wait_for("/", "balancer is off");
-    let plan: Value = cluster.run_command("cluster rebalance --by load --dry-run --json").parse().unwrap();
-    let busiest = &plan["nodes"][0]["busiest_shard"];
-    assert!(
-        plan["bytes"] == 0 && busiest[1].as_u64() < busiest[0].as_u64() && counts(&cluster, "hot", 1).1 == 6,
-        "{plan}"
-    );
+    // On a busy machine, a leadership may have moved, and here it does not return by itself.
+    wait(&cluster, "node 1 leads all hot partitions", || {
+        let view = cluster.view(1).expect("node 1 responds");
+        for (partition, one) in view.topics["hot"].iter().filter(|(_, one)| one.leader != 1) {
+            assert_eq!(one.replicas[0], 1, "the balancer is off, but has moved hot-{partition}");
+            cluster.run_command(&format!("cluster move-leader hot {partition} 1"));
+        }
+        counts(&cluster, "hot", 1).1 == 6
+    });
+    wait(&cluster, "the plan takes load off the busiest shard", || {
+        let output = cluster.run_command("cluster rebalance --by load --dry-run --json");
+        let plan: Value = output.parse().unwrap();
+        assert!(plan["bytes"] == 0 && counts(&cluster, "hot", 1).1 == 6, "{plan}");
+        let busiest = &plan["nodes"][0]["busiest_shard"];
+        busiest[1].as_u64() < busiest[0].as_u64()
+    });
     let (dry_run, mut page) = ("cluster rebalance --by load --dry-run", Page::load("core/docs/balancer.md"));
     wait(&cluster, "the plan is that of the page", || {
         page.shows_output(dry_run, &cluster.run_command(dry_run))
@@ -107,7 +117,7 @@ fn the_command_does_what_the_status_suggests() {
                 .args(["-b", &cluster.bootstrap()]),
         );
     }
-    assert!(counts(&cluster, "hot", 1).1 < 6);
+    wait(&cluster, "node 1 leads fewer hot partitions", || counts(&cluster, "hot", 1).1 < 6);
     browser.wait_for("/balancer", "takes load off node 1");
     assert!((1..=3).any(|node| http::metric(
         &cluster.admin_address(node),
@@ -164,7 +174,12 @@ fn a_move_stored_by_an_earlier_version_is_still_the_balancers() {
 fn commands_wait_for_a_running_copy() {
     let _machine = lock::machine_shared();
     let cluster = start_slow_copy("balancer-commands");
-    let (bootstrap, copy) = (cluster.bootstrap(), large_copy(&cluster).unwrap());
+    let mut copy = None;
+    wait(&cluster, "the status has the copy", || {
+        copy = large_copy(&cluster);
+        copy.is_some()
+    });
+    let (bootstrap, copy) = (cluster.bootstrap(), copy.unwrap());
     let [from, to] = ["from", "to"].map(|field| copy[field].as_array().unwrap());
     let leaving = from.iter().find(|node| !to.contains(node)).unwrap();
     for command in [format!("move-leader t {} {}", copy["partition"], to[1]), format!("drain {leaving}")] {

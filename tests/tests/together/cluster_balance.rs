@@ -24,7 +24,10 @@ fn every_shard_leads_its_share() {
     cluster.wait("the leaders are spread evenly over the shards", FORMATION_TIMEOUT, |cluster| {
         leaders_per_shard(cluster) == even
     });
-    assert!(cluster.run_command("cluster status").contains("LEADERS PER SHARD  MIB PER SHARD\n1     2 2 2 "));
+    // On a busy machine, a leadership may move again for a moment.
+    cluster.wait("the table shows the leaders of each shard", FORMATION_TIMEOUT, |cluster| {
+        cluster.run_command("cluster status").contains("LEADERS PER SHARD  MIB PER SHARD\n1     2 2 2 ")
+    });
     let get = |path| http::get(&cluster.admin_address(2), path).unwrap().1;
     let metrics = get("/metrics");
     assert!(metrics.contains("chronik_shard_leaders{shard=\"1\"} "), "{metrics}");

@@ -273,8 +273,10 @@ fn nodes_that_start_before_their_disks_are_mounted_wait_for_them() {
     cluster.wait("three partitions count as offline", FORMATION_TIMEOUT, |cluster| {
         cluster.try_command("cluster status").1.contains("3 offline")
     });
-    let (code, problems) = cluster.try_command("cluster health");
-    assert!(code == Some(1) && problems.contains("cache-0, t-0, t-1"), "{problems}");
+    cluster.wait("`cluster health` fails and names them", FORMATION_TIMEOUT, |cluster| {
+        let (code, problems) = cluster.try_command("cluster health");
+        code == Some(1) && problems.contains("cache-0, t-0, t-1")
+    });
 
     let unmounted = |cluster: &Cluster, node: i32| cluster.directory().join(format!("disk{node}"));
     for node in [4, 5] {

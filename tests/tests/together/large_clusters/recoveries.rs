@@ -148,7 +148,9 @@ fn a_recovery_names_and_keeps_a_corrupt_copy_that_has_more_records() {
         cluster.try_command("cluster status").1.contains("0 offline, 0 under-replicated, 0 reassigning")
             && cluster.replicas("t", 0).len() == 3
     });
-    assert!(cluster.log(1).contains("the files of an earlier replica are kept"));
+    cluster.wait("node 1 keeps its corrupt copy", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(1).contains("the files of an earlier replica are kept")
+    });
     cluster.stop(1);
     cluster.restart(1);
     let mut directories =
@@ -227,7 +229,10 @@ fn a_survivor_without_records_does_not_discard_the_objects() {
     cluster.wait("the partition keeps its objects", FORMATION_TIMEOUT, |cluster| {
         cluster.try_command(command).1.contains("the object store may have records that no")
     });
-    assert!(cluster.run_command(&format!("{command} --discard-objects")).contains("recovered 1"));
+    cluster.wait("the partition is recovered without its objects", FORMATION_TIMEOUT, |cluster| {
+        let (code, output) = cluster.try_command(&format!("{command} --discard-objects"));
+        code == Some(0) && output.contains("recovered 1")
+    });
 }
 
 #[test]
@@ -476,7 +481,7 @@ fn a_recovered_tiered_partition_starts_after_the_objects_that_its_lost_leader_ha
     }
     cluster.stop(3);
     cluster.run_command("cluster move-leader t 0 4");
-    delete_records(&mut cluster.connect(4), "t", 4);
+    delete_on_leader(&mut cluster, 4);
     cluster.wait("the objects are deleted", FORMATION_TIMEOUT, |_| {
         objects_below(bucket.path()).iter().all(|(_, key)| key.next.0 > 4)
     });

@@ -284,8 +284,7 @@ fn an_empty_directory_waits_while_its_disk_may_have_the_only_intact_segment() {
             cluster.wait("node 3 has joined", FORMATION_TIMEOUT, |cluster| {
                 cluster.log(3).matches(" ready").count() > 1
             });
-            let leader = cluster.leader("t", 0);
-            delete_records(&mut cluster.connect(leader), "t", 3);
+            delete_on_leader(&mut cluster, 3);
         } else {
             cluster.stop(3);
             cluster.wipe(3);
@@ -398,8 +397,7 @@ fn deleted_records_are_not_awaited_from_a_node_that_is_down() {
     let _machine = lock::machine_shared();
     let mut cluster = start("deleted-to-the-end");
     fill_segments(&mut cluster, &[1, 2, 3]);
-    let leader = cluster.leader("t", 0);
-    delete_records(&mut cluster.connect(leader), "t", 5);
+    delete_on_leader(&mut cluster, 5);
     // The entry of that deletion is at the end of a segment, which the next record closes.
     cluster.produce("t", 0, &[&"x".repeat(600_000)]);
     cluster.wait("that segment is deleted", FORMATION_TIMEOUT, |cluster| {

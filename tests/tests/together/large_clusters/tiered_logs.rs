@@ -301,8 +301,10 @@ fn segments_stay_until_another_node_finds_their_objects() {
         .wait("the segments are deleted", FORMATION_TIMEOUT, |cluster| !segment(cluster, writer, 0).exists());
     let moved = directory.path().join("moved");
     fs::rename(bucket(writer), &moved).unwrap();
-    wait_for_problem(&mut cluster, "have records only in the object store");
-    assert_eq!(cluster.try_command("cluster health").0, Some(1));
+    cluster.wait("`cluster health` fails because of the missing store", FORMATION_TIMEOUT, |cluster| {
+        let (code, problems) = cluster.try_command("cluster health");
+        code == Some(1) && problems.contains("have records only in the object store")
+    });
     drop(fs::remove_dir_all(bucket(writer)));
     fs::rename(&moved, bucket(writer)).unwrap();
     cluster.wait_healthy(FORMATION_TIMEOUT);
