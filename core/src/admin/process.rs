@@ -1,10 +1,8 @@
-//! Operating system statistics for this process and for the data directory's disk.
+//! Operating system statistics for this process.
 
 use std::fs;
-use std::path::Path;
 
 use chronik_net::rt::clock;
-use chronik_wal::disk::PinnedPath;
 
 /// Process statistics. A field is `None` if the OS does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -45,12 +43,6 @@ fn field(status: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Returns the total and free bytes of the file system that holds `path`. Free means available to this user.
-pub(super) fn disk_space(path: &Path) -> Option<(u64, u64)> {
-    let stats = rustix::fs::statvfs(&*PinnedPath::new(path)).ok()?;
-    Some((stats.f_blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -61,9 +53,6 @@ mod tests {
         assert!(process.resident_bytes.unwrap() > 1 << 20);
         assert!(process.cpu_seconds.unwrap() > 0.0);
         assert!(process.open_files.unwrap() >= 3 && process.threads.unwrap() >= 1);
-        let (total, free) = disk_space(Path::new("/")).unwrap();
-        assert!(total > 0 && free <= total);
-        assert_eq!(disk_space(Path::new("/no such directory")), None);
     }
 
     #[test]

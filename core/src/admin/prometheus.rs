@@ -15,12 +15,13 @@ use chronik_net::codec::{ApiKey, SUPPORTED};
 use super::collector::{Families, Labels};
 use super::inspect::{Replies, inspect};
 use super::lag::Watermarks;
-use super::process::{ProcessStats, disk_space};
+use super::process::ProcessStats;
 use super::request::Response;
 use super::{NodeView, State, raft_metrics, security_metrics, transactions};
 use crate::coordinator::report::GroupReport;
 use crate::metrics::pauses::{Cause, Pause};
 use crate::metrics::{Counter, ShardMetrics};
+use crate::runtime::file_system::FileSystemSpace;
 use crate::shard::report::{GroupPage, PartitionPage, PartitionReport, ReportScope, Totals};
 
 /// Maximum number of partitions with their own series. Each takes five lines, so a scrape stays within a few
@@ -134,19 +135,21 @@ fn node(families: &mut Families, state: &State, view: &NodeView) {
     if let Some(threads) = process.threads {
         families.gauge("process_threads", "Threads of the process.").set(vec![], threads);
     }
-    if let Some((total, free)) = disk_space(&view.data_dir) {
-        families.gauge("chronik_disk_total_bytes", "Size of the data directory's disk.").set(vec![], total);
+    if let Some(space) = FileSystemSpace::read(&view.data_dir) {
+        families
+            .gauge("chronik_disk_total_bytes", "Size of the data directory's disk.")
+            .set(vec![], space.total_bytes);
         families
             .gauge(
                 "chronik_disk_free_bytes",
                 "Free space available to this node on the data directory's disk.",
             )
-            .set(vec![], free);
+            .set(vec![], space.free_bytes);
     }
-    if let Some((_, free)) = view.wal_dir.as_deref().and_then(disk_space) {
+    if let Some(space) = view.wal_dir.as_deref().and_then(FileSystemSpace::read) {
         families
             .gauge("chronik_wal_disk_free_bytes", "Free space on the disk of wal_dir, if wal_dir is set.")
-            .set(vec![], free);
+            .set(vec![], space.free_bytes);
     }
 }
 

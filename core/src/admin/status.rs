@@ -8,11 +8,12 @@ use serde_json::{Value, json};
 
 use super::inspect::{Replies, inspect};
 use super::lag::Watermarks;
-use super::process::{ProcessStats, disk_space};
+use super::process::ProcessStats;
 use super::request::{GetRequest, Response};
 use super::{NodeView, State, certificates, health};
 use crate::coordinator::report::GroupReport;
 use crate::metrics::ShardMetrics;
+use crate::runtime::file_system::FileSystemSpace;
 use crate::shard::report::{GroupPage, PartitionPage, PartitionReport, ReportScope, ShardReport};
 
 /// Default number of rows per page.
@@ -61,8 +62,8 @@ pub(super) fn status(state: &State, view: &NodeView) -> Response {
         "connections": connections(view),
         "shards": view.metrics.iter().enumerate().map(|(number, m)| shard(number, m, &replies)).collect::<Vec<_>>(),
         "process": process(),
-        "disk": disk_space(&view.data_dir).map(|(total, free)| json!({
-            "path": view.data_dir, "total_bytes": total, "free_bytes": free,
+        "disk": FileSystemSpace::read(&view.data_dir).map(|space| json!({
+            "path": view.data_dir, "total_bytes": space.total_bytes, "free_bytes": space.free_bytes,
         })),
     });
     let certificates = certificates::in_use(&state.endpoint_security);

@@ -11,7 +11,6 @@
 //! Runs on the main thread. That thread keeps handling notices (signals, and the cluster id from shard 0), so
 //! a waiting node can be stopped and can learn its cluster id.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -39,6 +38,7 @@ use crate::config::server::mirrors::parse_mirror_sources;
 use crate::metadata::freshness::Freshness;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
+use crate::runtime::directory_watch::replaced_path;
 use crate::runtime::peers::{Notice, PeerNetwork};
 use crate::security::reloaders::CertificateReloaders;
 
@@ -212,11 +212,6 @@ impl NoticeHandler<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns the path of a locked directory over which a disk has been mounted, or from which one has been unmounted.
-pub(super) fn replaced_path(locks: &[DirectoryLock]) -> Option<&Path> {
-    locks.iter().find_map(DirectoryLock::replaced_path)
 }
 
 /// The client ports, and everything needed to serve them.

@@ -7,8 +7,9 @@
 
 use std::path::Path;
 
-use chronik_wal::disk::PinnedPath;
 use chronik_wal::shard_wal::WalConfig;
+
+use crate::runtime::file_system::FileSystemSpace;
 
 /// The default disk reserve per shard. A node with fewer than `RESERVE_SHARDS_MIN` shards gets the reserve
 /// for that many shards.
@@ -30,16 +31,15 @@ pub(super) const RESTART_SHARD_BYTES: u64 = 4 << 20;
 /// Returns the size of the file system that holds `path`, or `u64::MAX` if the file system does not report a
 /// size.
 pub(super) fn file_system_bytes(path: &Path) -> u64 {
-    let size = rustix::fs::statvfs(&*PinnedPath::new(path))
-        .map_or(0, |stats| stats.f_blocks.saturating_mul(stats.f_frsize));
+    let size = FileSystemSpace::read(path).map_or(0, |space| space.total_bytes);
     if size == 0 { u64::MAX } else { size }
 }
 
 /// Returns the free space of the file system that holds `path`, or `u64::MAX` if the file system does not report a
 /// size.
 pub(super) fn free_bytes(path: &Path) -> u64 {
-    match rustix::fs::statvfs(&*PinnedPath::new(path)) {
-        Ok(stats) if stats.f_blocks > 0 => stats.f_bavail.saturating_mul(stats.f_frsize),
+    match FileSystemSpace::read(path) {
+        Some(space) if space.total_bytes > 0 => space.free_bytes,
         _ => u64::MAX,
     }
 }

@@ -46,14 +46,14 @@ use chronik_net::rt::executor::ShardsError;
 use chronik_net::rt::signal;
 use chronik_wal::lock::DirectoryLock;
 
-use self::accept_clients::{ClientPorts, NoticeHandler, replaced_path};
+use self::accept_clients::{ClientPorts, NoticeHandler};
 use self::mailbox::{NodeMailboxes, ShardMailbox};
 use self::shards::{RunningShards, SharedState};
 use self::start::{OpenedNode, StartError};
 use self::watchdog::Watchdog;
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
-use crate::runtime::directory_watch::DirectoryWatch;
+use crate::runtime::directory_watch::{DirectoryWatch, replaced_path};
 #[doc(hidden)]
 pub use crate::runtime::peers::Notice;
 use crate::security::connection_rate::ConnectionRates;

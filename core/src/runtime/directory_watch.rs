@@ -6,6 +6,7 @@
 //! the previous result.
 
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TryRecvError};
 use std::sync::{Arc, Weak};
@@ -87,6 +88,11 @@ impl DirectoryWatch {
     }
 }
 
+/// Returns the path of a locked directory over which a disk has been mounted, or from which one has been unmounted.
+pub(crate) fn replaced_path(locks: &[DirectoryLock]) -> Option<&Path> {
+    locks.iter().find_map(DirectoryLock::replaced_path)
+}
+
 fn run_checks(
     locks: &Weak<[DirectoryLock]>,
     is_wal_disk_full: impl Fn() -> bool,
@@ -99,7 +105,7 @@ fn run_checks(
             return;
         }
         let Some(locks) = locks.upgrade() else { return };
-        let path = locks.iter().find_map(DirectoryLock::replaced_path);
+        let path = replaced_path(&locks);
         let was_hidden = found.is_hidden.swap(path.is_some(), Ordering::Release);
         found.is_wal_disk_full.store(is_wal_disk_full(), Ordering::Release);
         drop(request);

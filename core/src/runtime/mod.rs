@@ -6,6 +6,7 @@
 //! thread. `helpers.rs` runs the shard's jobs, whose disk I/O [`chronik_wal_scheduler`] paces.
 
 pub(crate) mod directory_watch;
+pub(crate) mod file_system;
 pub(crate) mod helpers;
 pub(crate) mod job_thread;
 pub mod password_thread;

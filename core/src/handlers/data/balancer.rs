@@ -5,9 +5,9 @@ use chronik_core_balancer::{NodeReport, Request as BalancerRequest};
 use chronik_net::codec::ErrorCode;
 use chronik_net::codec::messages::DescribeLogDirsResponse;
 use chronik_security::acl::Operation;
-use chronik_wal::disk::PinnedPath;
 
 use crate::handlers::context::HandlerContext;
+use crate::runtime::file_system::FileSystemSpace;
 use crate::security::access::Access;
 use crate::shard::message::{Reply, Request};
 
@@ -17,11 +17,9 @@ pub(crate) async fn load_report(context: &HandlerContext) -> Result<Vec<Bytes>, 
         let Some(Reply::Load(report)) = reply.await else { return Err("a shard does not respond") };
         shards.push(report);
     }
-    let stat = rustix::fs::statvfs(&*PinnedPath::new(&context.data_dir))
-        .map_err(|_| "its disk cannot be measured")?;
-    // As in `df`, the blocks that the file system reserves are neither used nor free.
-    let disk = [stat.f_blocks.saturating_sub(stat.f_bfree) + stat.f_bavail, stat.f_bavail]
-        .map(|blocks| blocks.saturating_mul(stat.f_frsize));
+    let space = FileSystemSpace::read(&context.data_dir).ok_or("its disk cannot be measured")?;
+    // The size excludes the blocks that the file system reserves.
+    let disk = [space.used_bytes.saturating_add(space.free_bytes), space.free_bytes];
     Ok(NodeReport::encode(env!("BUILD_COMMIT"), context.balancer.uptime_ms(), disk, shards))
 }
 

@@ -18,10 +18,10 @@ use chronik_net::codec::messages::{
     TopicName,
 };
 use chronik_net::codec::{ErrorCode, Response, StrBytes, tags};
-use chronik_wal::disk::PinnedPath;
 
 use crate::handlers::context::HandlerContext;
 use crate::metadata::snapshot::Snapshot;
+use crate::runtime::file_system::FileSystemSpace;
 use crate::security::access::Access;
 use crate::shard::message::{Reply, Request as ShardRequest};
 
@@ -165,9 +165,9 @@ fn check_local_replica(snapshot: &Snapshot, topic: &str, partition: i32) -> Erro
 
 /// Returns the total and free bytes of the data directory's file system, or −1 if they are unavailable.
 fn total_and_usable_bytes(context: &HandlerContext) -> (i64, i64) {
-    let Ok(stat) = rustix::fs::statvfs(&*PinnedPath::new(&context.data_dir)) else { return (-1, -1) };
-    let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
-    (bytes(stat.f_blocks), bytes(stat.f_bavail))
+    let Some(space) = FileSystemSpace::read(&context.data_dir) else { return (-1, -1) };
+    let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    (signed(space.total_bytes), signed(space.free_bytes))
 }
 
 #[cfg(test)]

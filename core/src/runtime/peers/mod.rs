@@ -167,6 +167,14 @@ fn registrations(snapshot: &Snapshot) -> impl Iterator<Item = (Uuid, Uuid)> {
     snapshot.brokers.values().map(|broker| (broker.directory, broker.incarnation))
 }
 
+/// Logs the reason and ends the process at once.
+fn exit_with_error(reason: &str) -> ! {
+    // Hold the lock until exit, so that no other thread logs after this line.
+    let _stderr = std::io::stderr().lock();
+    tracing::error!("{reason}");
+    std::process::exit(1)
+}
+
 /// Counts of lost frames.
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerStats {
@@ -345,8 +353,10 @@ impl Peers {
         let accepting = snapshot.brokers.iter().filter(|(node, broker)| {
             connected.get(node).is_some_and(|peer| peer.directory == broker.directory)
         });
-        2 * (accepting.count() + 1) > snapshot.brokers.len()
-            || snapshot.brokers.get(&network.node).is_some_and(|own| own.incarnation == network.incarnation)
+        // Metadata that is still being rebuilt may not list this node yet.
+        snapshot.brokers.get(&network.node).is_some_and(|own| {
+            own.incarnation == network.incarnation || 2 * (accepting.count() + 1) > snapshot.brokers.len()
+        })
     }
 
     /// Returns whether the connected process of a node is the registered one. An older release always counts as that,
@@ -496,25 +506,15 @@ impl Peers {
                 // The main thread outlives this shard.
                 let _ = self.notices.send(Notice::Stop("removal"));
             }
-            Some(Exclusion::ExitOutdated) => {
-                // Hold the lock until exit, so that no other thread logs after this line.
-                let _stderr = std::io::stderr().lock();
-                tracing::error!(
-                    "the data directory of node {own_node} is an outdated copy: the node has since run on another copy of it. \
-                     Mount its disk and start it again. If that disk is lost, move this directory aside and start the node \
-                     with an empty data directory (and an empty wal_dir, if set); the other nodes then fill it"
-                );
-                std::process::exit(1)
-            }
-            Some(Exclusion::Exit) => {
-                // Hold the lock until exit, so that no other thread logs after this line.
-                let _stderr = std::io::stderr().lock();
-                tracing::error!(
-                    "node {own_node} was removed from the cluster or replaced (reported by node {node}), and exits. Keep its data \
-                     directory until `cluster health` prints healthy, because it may have the only copy of a partition"
-                );
-                std::process::exit(1)
-            }
+            Some(Exclusion::ExitOutdated) => exit_with_error(&format!(
+                "the data directory of node {own_node} is an outdated copy: the node has since run on another copy of it. \
+                 Mount its disk and start it again. If that disk is lost, move this directory aside and start the node \
+                 with an empty data directory (and an empty wal_dir, if set); the other nodes then fill it"
+            )),
+            Some(Exclusion::Exit) => exit_with_error(&format!(
+                "node {own_node} was removed from the cluster or replaced (reported by node {node}), and exits. Keep its data \
+                 directory until `cluster health` prints healthy, because it may have the only copy of a partition"
+            )),
         }
     }
 
