@@ -11,6 +11,7 @@ use std::sync::Arc;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::membership::ReplicaMessage;
 use chronik_core_metadata::snapshot::{PartitionView, Snapshot};
 use chronik_net_codec::ErrorCode;
 use chronik_raft::driver::{Driver, Proposal};
@@ -151,6 +152,11 @@ impl ShardContext {
             }
             _ => self.outputs.peer.push(PeerOut { node, message }),
         }
+    }
+
+    /// Sends a message to the shard that owns `group` on `node`, which may be this node.
+    pub(super) fn send_replica_message(&mut self, node: NodeId, group: RaftGroupId, body: &ReplicaMessage) {
+        self.send_to_node(node, PeerMessage::Repair { group, body: body.encode() });
     }
 
     /// Runs a job on a helper thread. The result comes back as an event.

@@ -432,7 +432,7 @@ impl Shard {
         if group == RaftGroupId::METADATA {
             self.with_controller(|host, context| host.check_peer_ids(context.node, from, &message));
         }
-        if self.context.driver.is_expired(group, &message) {
+        if self.context.driver.is_expired(group, &message) || self.context.pause.ignores(from, group) {
             return;
         }
         if self.replication.is_not_known_yet(&self.context, group) {

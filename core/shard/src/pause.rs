@@ -5,11 +5,16 @@
 //! voter, or to a majority that was paused together. A node that was only cut off keeps accepting writes, but leaves the
 //! object store alone in the same way, because the recovered partitions reuse its offsets there (rule 37).
 //!
+//! A shard that has described a replica for a recovery is in the same doubt, and meanwhile ignores the nodes that were down.
+//! They could otherwise return, and commit records with it that the chosen copy lacks (rule 27).
+//!
 //! Invariant: only a metadata request that began after the latest pause ends the doubt. As after a restart, that needs an
 //! active controller. Without one, the shard transfers its leaderships.
 
+use std::collections::BTreeSet;
+
 use chronik_wal::planted::InternalBug;
-use chronik_wal::types::{RaftGroupId, ShardId};
+use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
 
 use crate::Shard;
 use crate::context::ShardContext;
@@ -27,6 +32,8 @@ pub(crate) struct PauseGuard {
     may_have_missed_recovery: bool,
     /// The number of the metadata request in flight.
     request: Option<u64>,
+    /// The replicas that a recovery may be giving up. Implies `may_have_missed_recovery`.
+    ignored_replicas: BTreeSet<(RaftGroupId, NodeId)>,
 }
 
 impl PauseGuard {
@@ -39,6 +46,20 @@ impl PauseGuard {
     /// Stops changes to the store until a metadata request that begins after this call has succeeded.
     pub(crate) fn suspect_missed_recovery(&mut self) {
         (self.may_have_missed_recovery, self.request) = (true, None);
+    }
+
+    /// Ignores these nodes in a Raft group until a metadata request that begins after this call has succeeded.
+    pub(crate) fn await_recovery_without(&mut self, group: RaftGroupId, nodes: &[NodeId]) {
+        if !nodes.is_empty() {
+            self.ignored_replicas.extend(nodes.iter().map(|node| (group, *node)));
+            self.suspect_missed_recovery();
+        }
+    }
+
+    /// Returns whether the Raft messages of a node's replica are dropped.
+    #[inline]
+    pub(crate) fn ignores(&self, node: NodeId, group: RaftGroupId) -> bool {
+        self.ignored_replicas.contains(&(group, node))
     }
 }
 
@@ -104,6 +125,9 @@ impl Shard {
         }
         pause.may_have_missed_recovery = !is_current;
         pause.is_metadata_stale &= !is_current;
+        if is_current {
+            pause.ignored_replicas.clear();
+        }
         if pause.is_metadata_stale {
             // A replica that was not paused can accept records without a controller.
             let context = &mut self.context;

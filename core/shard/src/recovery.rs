@@ -2,6 +2,7 @@
 //! describes itself to the controller, and continues as the only voter if it is chosen. Runs on every shard.
 //!
 //! Invariants:
+//! - From its description until the outcome is known, a replica ignores the nodes that the recovery may give up (`pause.rs`).
 //! - Once the metadata has the recovery, the earlier replicas exchange no message and serve no client.
 //! - They keep their files until the recovered replica leads and is verified, because another of them may have to be
 //!   chosen, or to repair it. The intact ones keep them until it has also been copied, and permanently if it may be compacted.
@@ -13,7 +14,6 @@ use chronik_core_metadata::snapshot::PartitionView;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 
 use crate::context::ShardContext;
-use crate::message::PeerMessage;
 use crate::partition::Partition;
 use crate::storage::Removal;
 use crate::{Shard, Timer};
@@ -183,8 +183,9 @@ impl Shard {
         match message {
             // A directory that is not the registered one cannot speak for the node's replicas.
             ReplicaMessage::Describe { .. } if !self.context.is_registered(&self.context.snapshot) => {}
-            ReplicaMessage::Describe { inspection, without } => {
+            ReplicaMessage::Describe { inspection, without, absent } => {
                 let context = &mut self.context;
+                context.pause.await_recovery_without(group, &absent);
                 if let Some((node, broker)) =
                     without.and_then(|node| context.snapshot.brokers.get_key_value(&node))
                 {
@@ -202,8 +203,8 @@ impl Shard {
                         report.awaited_nodes.extend(holders);
                     }
                 }
-                let body = ReplicaMessage::Description { inspection, group, status }.encode();
-                self.context.send_to_node(from, PeerMessage::Repair { group: RaftGroupId::METADATA, body });
+                let description = ReplicaMessage::Description { inspection, group, status };
+                self.context.send_replica_message(from, RaftGroupId::METADATA, &description);
             }
             ReplicaMessage::Description { inspection, group, status } => {
                 self.with_controller(|controller, context| {

@@ -87,6 +87,8 @@ pub struct RunPlan {
     pub is_large: bool,
     /// Whether its operator does nothing but move partitions off a paused node, and cancel that at the last moment.
     pub has_late_cancels: bool,
+    /// Whether every round gives up nodes, all of which still have their disks.
+    pub has_returning_nodes: bool,
     /// Number of client operations before the faults stop.
     pub operations: u64,
     /// Maximum number of crashes.
@@ -186,6 +188,7 @@ impl RunPlan {
             joining_nodes: 0,
             is_large: false,
             has_late_cancels: false,
+            has_returning_nodes: false,
             operations: 700,
             crashes: 6,
             power_cuts: true,

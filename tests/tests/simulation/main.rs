@@ -103,6 +103,12 @@ fn fresh_seeds_of_late_cancels() {
     run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::late_cancels);
 }
 
+/// Simulates large clusters whose operator gives up nodes that are only paused or switched off.
+#[test]
+fn fresh_seeds_of_nodes_mistaken_for_dead() {
+    run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::mistaken_for_dead);
+}
+
 /// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an
 /// older copy of its disk.
 #[test]

@@ -238,6 +238,8 @@ pub enum InternalBug {
     SurvivorsReplacedAtOnce,
     /// A leader that was replaced without noticing reports a reassignment as complete.
     CompletionUnconfirmed,
+    /// A node that returns while its recovery is being committed still gets the votes and acknowledgements of the survivors.
+    ReturnedNodeHeard,
 }
 
 #[cfg(debug_assertions)]

@@ -69,6 +69,9 @@ pub enum ReplicaMessage {
         inspection: u64,
         /// A node whose replica must not be counted on.
         without: Option<NodeId>,
+        /// The nodes that a recovery may give up. The receiver ignores their replicas until it knows the outcome.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        absent: Vec<NodeId>,
     },
     /// The response, which is addressed to the metadata Raft group.
     Description {

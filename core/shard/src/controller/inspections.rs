@@ -2,7 +2,8 @@
 //! partitions, and the registration of an empty data directory in place of another (`takeover.rs`).
 //!
 //! Runs on shard 0 of the active controller. Invariants: the number of inspections is bounded, and so is the number of each
-//! one's messages in flight. An inspection ends when all replicas have responded, or when none has for a while.
+//! one's messages in flight. An inspection ends when all replicas have responded, or when none has for a while. No read
+//! barrier completes during the inspection of a recovery that may give up a node, because the replicas learn the outcome from one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +15,17 @@ use chronik_core_metadata::state::Broker;
 use chronik_net_codec::messages::UpdateFeaturesResponse;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_net_codec::tags;
+use chronik_wal::planted::InternalBug;
 use chronik_wal::tiered::History;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 use kafka_protocol::ResponseError;
+use uuid::Uuid;
 
+use super::proposals::PLANS_MAX;
 use super::requests::tagged_reply;
 use super::takeover::Probe;
 use super::{ControllerHost, ControllerReply, PlanRequester};
 use crate::context::ShardContext;
-use crate::message::PeerMessage;
 
 /// Maximum number of concurrent inspections. Each node that waits to register has one at most.
 const INSPECTIONS_MAX: usize = 128;
@@ -62,15 +65,32 @@ pub(super) struct Inspection {
     next_peer: PeerId,
     /// Only a takeover has one.
     probe: Option<Probe>,
+    /// The nodes as they were when it began. Only a recovery that accepts a loss has them.
+    nodes: Option<BTreeMap<NodeId, NodeProcess>>,
+    /// The requesters of the read barriers that wait for its end.
+    held_barriers: Vec<PlanRequester>,
+}
+
+/// What must not change about a node between an inspection and its plan.
+#[derive(Debug, Default, PartialEq)]
+struct NodeProcess {
+    incarnation: Uuid,
+    is_live: bool,
 }
 
 impl Inspection {
+    /// Returns the nodes that it may give up.
+    fn absent_nodes(&self) -> Vec<NodeId> {
+        self.nodes.iter().flatten().filter(|(_, process)| !process.is_live).map(|(node, _)| *node).collect()
+    }
+
     fn is_complete(&self, context: &ShardContext) -> bool {
         self.awaited.is_empty()
             && self.probe.as_ref().is_none_or(|probe| probe.silent_node(context).is_none())
     }
 
     fn send(&mut self, context: &mut ShardContext, inspection: u64, node: NodeId, count: usize) {
+        let absent = self.absent_nodes();
         let Some(unsent) = self.unsent.get_mut(&node) else { return };
         let without = match self.request.purpose {
             Purpose::Recovery(_) => None,
@@ -78,8 +98,12 @@ impl Inspection {
         };
         for group in unsent.drain(unsent.len().saturating_sub(count)..) {
             self.awaited.insert((group, node));
-            let body = ReplicaMessage::Describe { inspection, without }.encode();
-            context.send_to_node(node, PeerMessage::Repair { group, body });
+            let absent = absent.clone();
+            context.send_replica_message(
+                node,
+                group,
+                &ReplicaMessage::Describe { inspection, without, absent },
+            );
         }
     }
 }
@@ -101,8 +125,36 @@ impl ControllerHost {
         self.state.brokers().keys().copied().filter(is_live).collect()
     }
 
+    /// Returns all nodes, including the unregistered ones. A registration counts before it is committed.
+    fn node_processes(&self, context: &ShardContext) -> BTreeMap<NodeId, NodeProcess> {
+        let Some(controller) = &self.controller else { return BTreeMap::new() };
+        let (state, live_nodes) = (controller.speculative_state(), self.live_nodes(context));
+        let unregistered =
+            state.removed().chain(state.leaving()).map(|one| (one.node, NodeProcess::default()));
+        let registered = state.brokers().iter().map(|(node, broker)| {
+            (*node, NodeProcess { incarnation: broker.incarnation, is_live: live_nodes.contains(node) })
+        });
+        let mut nodes = BTreeMap::from_iter(unregistered);
+        nodes.extend(registered);
+        nodes
+    }
+
     pub(super) fn has_inspection_for(&self, requester: PlanRequester) -> bool {
-        self.inspections.values().any(|inspection| inspection.request.requester == requester)
+        (self.inspections.values())
+            .any(|one| one.request.requester == requester || one.held_barriers.contains(&requester))
+    }
+
+    /// Makes a read barrier wait if an inspection may end in a recovery that gives up a node.
+    pub(super) fn try_hold_read_barrier(&mut self, requester: PlanRequester) -> bool {
+        let Some(inspection) = self.inspections.values_mut().find(|one| !one.absent_nodes().is_empty())
+        else {
+            return false;
+        };
+        // The others time out.
+        if inspection.held_barriers.len() < PLANS_MAX {
+            inspection.held_barriers.push(requester);
+        }
+        true
     }
 
     /// Begins a recovery, whose request is `json`.
@@ -172,8 +224,20 @@ impl ControllerHost {
             Purpose::Takeover(node, _) => Some(self.propose_probe(context, node)),
             Purpose::Recovery(_) => None,
         };
-        let mut inspection =
-            Inspection { request, unsent, awaited, reports, progress_at_ms, next_peer, probe };
+        let accepts_loss = matches!(&request.purpose, Purpose::Recovery(request) if request.accepts_loss);
+        let processes = (accepts_loss && !InternalBug::ReturnedNodeHeard.is_planted())
+            .then(|| self.node_processes(context));
+        let mut inspection = Inspection {
+            request,
+            unsent,
+            awaited,
+            reports,
+            progress_at_ms,
+            next_peer,
+            probe,
+            nodes: processes,
+            held_barriers: Vec::new(),
+        };
         nodes.into_iter().for_each(|node| inspection.send(context, id, node, IN_FLIGHT_MAX));
         if inspection.is_complete(context) {
             return self.end_inspection(context, inspection);
@@ -224,13 +288,25 @@ impl ControllerHost {
         }
     }
 
-    fn end_inspection(
+    fn end_inspection(&mut self, context: &mut ShardContext, mut inspection: Inspection) {
+        let held_barriers = std::mem::take(&mut inspection.held_barriers);
+        self.plan_inspected_request(context, inspection);
+        held_barriers.into_iter().for_each(|requester| self.retry_with_next_leader(context, requester));
+    }
+
+    fn plan_inspected_request(
         &mut self,
         context: &mut ShardContext,
-        Inspection { request, mut reports, next_peer, probe, .. }: Inspection,
+        Inspection { request, mut reports, next_peer, probe, nodes, .. }: Inspection,
     ) {
         let InspectedRequest { requester, id, deadline_ms, purpose } = request;
-        let (live_nodes, silent_node) = (self.live_nodes(context), self.recently_silent_node(context));
+        // No replica ignores a node that has failed since. One that has restarted since ignores none, and accepts clients.
+        let changed_node = nodes.and_then(|before| {
+            let mut now = self.node_processes(context).into_iter();
+            now.find(|(node, process)| before.get(node) != Some(process)).map(|(node, _)| node)
+        });
+        let silent_node = self.recently_silent_node(context).or(changed_node);
+        let live_nodes = self.live_nodes(context);
         let Some(controller) = &mut self.controller else {
             return self.retry_with_next_leader(context, requester);
         };
@@ -243,9 +319,9 @@ impl ControllerHost {
             // No records are given up for a client that has been told of a timeout.
             Purpose::Recovery(_) if timeout_ms == 0 || silent_node.is_some() => {
                 let reason = match silent_node {
-                    Some(node) => {
-                        format!("node {node} has only just stopped responding; try again in a few seconds")
-                    }
+                    Some(node) => format!(
+                        "node {node} has only just started or stopped responding; try again in a few seconds"
+                    ),
                     None => "the replicas did not respond in time".to_owned(),
                 };
                 let reply = ControllerReply::Refused(ResponseError::RequestTimedOut, reason);

@@ -40,6 +40,9 @@ impl ControllerHost {
         {
             return self.send_response(context, node, request_id, body);
         }
+        if request.is_read_barrier() && self.try_hold_read_barrier(requester) {
+            return;
+        }
         match request {
             ControllerRequest::DescribeQuorum(request) => {
                 let response = ControllerReply::DescribeQuorum(self.describe_quorum(context, request));

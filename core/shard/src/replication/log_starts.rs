@@ -27,7 +27,6 @@ use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId};
 
 use super::Replication;
 use crate::context::ShardContext;
-use crate::message::PeerMessage;
 use crate::partition::Partition;
 use crate::partition::tiered::first_state;
 
@@ -249,8 +248,7 @@ impl ShardContext {
             // The high watermark may be far behind after a restart.
             let end = self.driver.log_end_offset(group).unwrap_or(partition.high_watermark);
             let (peer, start) = (state.peer, partition.log_start);
-            let body = ReplicaMessage::Offsets { peer, start, end, is_request }.encode();
-            self.send_to_node(node, PeerMessage::Repair { group, body });
+            self.send_replica_message(node, group, &ReplicaMessage::Offsets { peer, start, end, is_request });
         }
     }
 }

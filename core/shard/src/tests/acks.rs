@@ -1,16 +1,11 @@
 //! Tests of acknowledgement with acks=1 and acks=all, and of the ISR.
 
-use bytes::BytesMut;
 use chronik_core_config::layers::ConfigMap;
 use chronik_net_codec::ErrorCode;
 
 use super::*;
 use crate::message::*;
 use crate::report::ReportScope;
-
-fn small_batch() -> BytesMut {
-    batch_of_values(&[b"value"], WALL_MS)
-}
 
 fn cluster_with_max_lag_ms(ms: &str) -> Cluster {
     let configs = ConfigMap::from([("replica.lag.time.max.ms".to_owned(), ms.to_owned())]);

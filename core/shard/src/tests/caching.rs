@@ -1,6 +1,5 @@
 //! Tests of `write.caching`: when a batch is acknowledged before its commit, and which faults it survives.
 
-use bytes::BytesMut;
 use chronik_core_config::layers::ConfigMap;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{LeaderEpoch, NodeId, RaftGroupId};
@@ -10,10 +9,6 @@ use super::*;
 use crate::message::*;
 
 const CACHING_ON: (&str, &str) = ("write.caching", "true");
-
-fn small_batch() -> BytesMut {
-    batch_of_values(&[b"value"], WALL_MS)
-}
 
 /// Creates three nodes and a topic with one committed record. Returns the cluster, the Raft group and the
 /// leader.

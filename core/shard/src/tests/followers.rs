@@ -3,17 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use chronik_core_config::layers::ConfigMap;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, RaftGroupId};
 
 use super::*;
 use crate::message::*;
-
-fn small_batch() -> BytesMut {
-    batch_of_values(&[b"value"], WALL_MS)
-}
 
 fn cluster_with_racks(configs: ConfigMap) -> Cluster {
     let racks = [(1, "a"), (2, "b"), (3, "c")].map(|(node, rack)| (NodeId(node), rack.to_owned()));

@@ -1,6 +1,5 @@
 //! Tests of leadership transfers.
 
-use bytes::BytesMut;
 use chronik_core_config::layers::ConfigMap;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{NodeId, RaftGroupId};
@@ -8,10 +7,6 @@ use chronik_wal::types::{NodeId, RaftGroupId};
 use super::*;
 use crate::Event;
 use crate::message::*;
-
-fn small_batch() -> BytesMut {
-    batch_of_values(&[b"value"], WALL_MS)
-}
 
 fn transfer(cluster: &mut Cluster, node: i32, group: RaftGroupId, to: Option<i32>) -> Result<(), ErrorCode> {
     match cluster.call(node, Request::TransferLeader { group, to: to.map(NodeId) }) {

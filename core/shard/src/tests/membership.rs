@@ -523,7 +523,8 @@ fn a_shrink_does_not_rely_on_a_node_whose_place_an_empty_directory_has_requested
     let group = cluster.create_topic_with_replicas(TOPIC, 1, 3, &[]);
     let leader = cluster.wait_for_leader(group);
     let (contested, other) = (cluster.other_running_nodes(leader)[0], cluster.other_running_nodes(leader)[1]);
-    let request = ReplicaMessage::Describe { inspection: 1, without: Some(NodeId(contested)) };
+    let request =
+        ReplicaMessage::Describe { inspection: 1, without: Some(NodeId(contested)), absent: Vec::new() };
     cluster[leader].shard.on_replica_message(NodeId(other), group, request);
     reassign(&mut cluster, &[leader, contested]);
     cluster.advance(10_000);

@@ -26,6 +26,7 @@ mod produce;
 mod producers;
 mod quorum_check;
 mod read_ahead;
+mod recovery;
 mod recycle;
 mod renewals;
 mod repair;

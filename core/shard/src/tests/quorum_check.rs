@@ -1,16 +1,11 @@
 //! Tests that a leader never gives a stale response after being isolated, suspended or quiescent.
 
-use bytes::BytesMut;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{LeaderEpoch, RaftGroupId};
 
 use super::*;
 use crate::message::*;
-
-fn small_batch() -> BytesMut {
-    batch_of_values(&[b"value"], WALL_MS)
-}
 
 fn latest_offset_request(group: RaftGroupId) -> Request {
     Request::ListOffsets(vec![OffsetQuery {

@@ -112,3 +112,8 @@ pub(crate) fn offsets_in(chunks: &[Bytes]) -> Vec<i64> {
     }
     offsets
 }
+
+/// A batch of one short record.
+pub(crate) fn small_batch() -> BytesMut {
+    batch_of_values(&[b"value"], WALL_MS)
+}

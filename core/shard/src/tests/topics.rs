@@ -1,6 +1,5 @@
 //! Tests of creating, changing and deleting topics.
 
-use bytes::BytesMut;
 use chronik_core_metadata::state::Change;
 use chronik_net_codec::messages::create_partitions_request::CreatePartitionsTopic;
 use chronik_net_codec::messages::{CreatePartitionsRequest, DeleteTopicsRequest, TopicName};
@@ -20,10 +19,6 @@ pub(super) fn delete_topic(rig: &mut Rig) {
         ControllerReply::DeleteTopics(response) => assert_eq!(response.responses[0].error_code, 0),
         other => panic!("expected a reply to DeleteTopics, got {other:?}"),
     }
-}
-
-fn small_batch() -> BytesMut {
-    batch_of_values(&[b"value"], WALL_MS)
 }
 
 #[test]

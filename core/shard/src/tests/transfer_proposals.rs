@@ -1,15 +1,10 @@
 //! Tests of proposals during a leadership transfer.
 
-use bytes::BytesMut;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::RaftGroupId;
 
 use super::*;
 use crate::message::*;
-
-fn small_batch() -> BytesMut {
-    batch_of_values(&[b"value"], WALL_MS)
-}
 
 /// Creates a cluster in which the topic's leader has started a transfer to an unresponsive node.
 fn cluster_in_leader_transfer() -> (Cluster, RaftGroupId, i32, i32) {

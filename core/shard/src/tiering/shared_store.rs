@@ -13,7 +13,6 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::{RETRY_MS, Task, Tiering};
 use crate::context::ShardContext;
-use crate::message::PeerMessage;
 use crate::remote::StoreRequester;
 
 /// Maximum number of a node's requests to the store on behalf of other nodes, which queue with its consumers' reads. A query
@@ -49,10 +48,6 @@ fn reachable_nodes(context: &ShardContext) -> impl Iterator<Item = NodeId> + Clo
 
 fn key_in(path: &str) -> Option<ObjectKey> {
     ObjectKey::parse(path.rsplit_once('/')?.1)
-}
-
-fn send(context: &mut ShardContext, node: NodeId, group: RaftGroupId, message: &ReplicaMessage) {
-    context.send_to_node(node, PeerMessage::Repair { group, body: message.encode() });
 }
 
 impl SharedStoreCheck {
@@ -94,7 +89,7 @@ impl SharedStoreCheck {
         if let Some((node, key)) = node.zip(self.pending.or(newest.map(|row| row.key))) {
             (self.node, self.pending) = (Some(node), Some(key));
             let path = context.object_path(group, &key);
-            send(context, node, group, &ReplicaMessage::FindObject { path });
+            context.send_replica_message(node, group, &ReplicaMessage::FindObject { path });
         }
         self.next_query_at_ms
     }
@@ -131,7 +126,8 @@ impl Tiering {
         self.peer_request_count -= 1;
         match result {
             Ok(_) | Err(StoreError::NotFound) => {
-                send(context, leader, group, &ReplicaMessage::ObjectStatus { path, is_found: result.is_ok() })
+                let status = ReplicaMessage::ObjectStatus { path, is_found: result.is_ok() };
+                context.send_replica_message(leader, group, &status);
             }
             Err(error) => context.record_store_failure(group, "look for an object of another node", error),
         }

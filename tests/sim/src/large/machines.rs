@@ -190,13 +190,16 @@ impl World {
             if !is_voter || !self.keeps_majority(0, 1) || !self.large.affected.insert(node) {
                 continue;
             }
-            if !is_late && self.rng.random_bool(0.15) && self.freeze(node) {
+            let (pause_chance, return_chance) =
+                if self.plan.has_returning_nodes { (0.7, 1.0) } else { (0.15, 0.2) };
+            if !is_late && self.rng.random_bool(pause_chance) && self.freeze(node) {
                 continue;
             }
             self.count(if is_late { "late disks" } else { "disk wiped" });
             let disk = self.mount_empty_disk(node);
             // A disk that was taken for lost may turn up again.
-            self.large.machines[node].unmounted = (is_late || self.rng.random_bool(0.2)).then_some(disk);
+            self.large.machines[node].unmounted =
+                (is_late || self.rng.random_bool(return_chance)).then_some(disk);
             if is_late || self.rng.random_bool(0.4) {
                 self.switch_on(node);
             }

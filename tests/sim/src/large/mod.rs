@@ -142,6 +142,12 @@ impl RunPlan {
     pub fn late_cancels(seed: u64) -> Self {
         Self { has_late_cancels: true, network_partitions: false, ..Self::large(seed) }
     }
+
+    /// Returns a plan of the large mode in which the nodes that are given up return.
+    #[must_use]
+    pub fn mistaken_for_dead(seed: u64) -> Self {
+        Self { has_returning_nodes: true, ..Self::large(seed) }
+    }
 }
 
 /// Returns each partition with its topic and index.
@@ -205,7 +211,10 @@ impl World {
     fn begin_round(&mut self, snapshot: &Snapshot) -> Result<(), String> {
         use Theme::*;
         let lost = LostDisks { is_unclean: self.rng.random() };
-        let themes = [LateDisks, lost, LostSegments, FlippedBit];
+        let themes = match self.plan.has_returning_nodes {
+            true => [lost; 4],
+            false => [LateDisks, lost, LostSegments, FlippedBit],
+        };
         let theme =
             *themes[..if self.large.rounds == 0 { 2 } else { 4 }].choose(&mut self.rng).expect("a theme");
         tracing::info!(?theme, "a round begins");

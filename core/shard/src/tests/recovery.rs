@@ -1,0 +1,100 @@
+//! Tests of a node that returns while the recovery that gives it up is being committed.
+
+use chronik_net_codec::messages::UpdateFeaturesRequest;
+use chronik_net_codec::{ErrorCode, tags};
+use chronik_raft::eraftpb::MessageType;
+use chronik_wal::types::RaftGroupId;
+
+use super::membership::reassign;
+use super::*;
+use crate::controller::{ControllerReply, ControllerRequest};
+use crate::message::*;
+
+/// Returns a partition with one record and two replicas, the active controller, the dead node and the survivor.
+fn with_dead_node() -> (Cluster, RaftGroupId, [i32; 3]) {
+    let (mut cluster, group, _) = Cluster::with_topic();
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let [dead, survivor] = cluster.other_running_nodes(controller)[..] else { panic!("three nodes") };
+    reassign(&mut cluster, &[dead, survivor]);
+    cluster.advance(10_000);
+    let leader = cluster.wait_for_leader(group);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::None);
+    cluster.advance(1_000);
+    cluster.kill(dead, true);
+    cluster.advance(10_000);
+    (cluster, group, [controller, dead, survivor])
+}
+
+fn request_recovery(cluster: &mut Cluster, controller: i32, dead: i32) -> Call {
+    let json = format!(r#"{{"dead_nodes": [{dead}], "accepts_loss": true}}"#);
+    let request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::RECOVERY, json.into());
+    let request = Box::new(ControllerRequest::UpdateFeatures(request, 1));
+    cluster[controller].send(Request::Controller { request, timeout_ms: 5_000 })
+}
+
+/// Like [`with_dead_node`], after that node has returned during a recovery that the metadata log cannot commit.
+fn with_uncommitted_recovery() -> (Cluster, RaftGroupId, [i32; 3]) {
+    let (mut cluster, group, [controller, dead, survivor]) = with_dead_node();
+    cluster.drop_filter = Some(Box::new(|_, _, message| {
+        matches!(message, PeerMessage::Raft { group: RaftGroupId::METADATA, message }
+            if message.get_msg_type() == MessageType::MsgAppend)
+    }));
+    request_recovery(&mut cluster, controller, dead);
+    cluster.advance(100);
+    cluster.restart(dead);
+    for _ in 0..100 {
+        cluster.advance(100);
+        assert_eq!(cluster.current_leader(group), None, "the survivor has heard the returned node");
+    }
+    (cluster, group, [controller, dead, survivor])
+}
+
+fn peer_id(cluster: &Cluster, node: i32, group: RaftGroupId) -> u64 {
+    cluster[node].shard.context.driver.state(group).unwrap().peer.0
+}
+
+#[test]
+fn a_survivor_ignores_a_returned_node_until_the_recovery_is_committed() {
+    let (mut cluster, group, [_, _, survivor]) = with_uncommitted_recovery();
+    let old_peer = peer_id(&cluster, survivor, group);
+    cluster.drop_filter = None;
+    cluster.wait_for_leader(group);
+    assert!(peer_id(&cluster, survivor, group) > old_peer);
+    assert_eq!(cluster.read_all(group, 0), [0]);
+}
+
+#[test]
+fn a_returned_node_is_heard_again_if_the_recovery_is_lost_with_its_controller() {
+    let (mut cluster, group, [controller, _, survivor]) = with_uncommitted_recovery();
+    let old_peer = peer_id(&cluster, survivor, group);
+    cluster.kill(controller, true);
+    cluster.drop_filter = None;
+    let leader = cluster.wait_for_leader(group);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::None);
+    assert_eq!(peer_id(&cluster, survivor, group), old_peer);
+}
+
+#[test]
+fn an_inspection_holds_read_barriers_and_fails_if_a_node_starts_meanwhile() {
+    let (mut cluster, _, [controller, dead, survivor]) = with_dead_node();
+    cluster.drop_filter = Some(Box::new(|_, _, message| {
+        matches!(message, PeerMessage::Repair { group: RaftGroupId::METADATA, .. })
+    }));
+    let recovery = request_recovery(&mut cluster, controller, dead);
+    cluster.advance(10);
+    let barriers = [controller, survivor].map(|node| {
+        let request = Box::new(ControllerRequest::READ_BARRIER);
+        (node, cluster[node].send(Request::Controller { request, timeout_ms: 5_000 }))
+    });
+    cluster.restart(dead);
+    cluster.advance(1_000);
+    assert!(barriers.iter().all(|(node, call)| cluster[*node].take_reply(*call).is_none()));
+    let reply = format!("{:?}", cluster.wait_for_reply(controller, recovery));
+    assert!(reply.contains(&format!("node {dead} has only just started")), "{reply}");
+    for (node, call) in barriers {
+        let reply = cluster.wait_for_reply(node, call);
+        assert!(
+            matches!(&reply, Reply::Controller(reply) if matches!(**reply, ControllerReply::AutoCreate(_)))
+        );
+    }
+}
