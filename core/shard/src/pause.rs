@@ -8,6 +8,8 @@
 //! A shard that has described a replica for a recovery is in the same doubt, and meanwhile ignores the nodes that were down.
 //! They could otherwise return, and commit records with it that the chosen copy lacks (rule 27).
 //!
+//! Retention and compaction begin only just after a metadata request, because their settings may have changed (rule 37).
+//!
 //! Invariant: only a metadata request that began after the latest pause ends the doubt. As after a restart, that needs an
 //! active controller. Without one, the shard transfers its leaderships.
 
@@ -24,14 +26,20 @@ use crate::coordinators::MetadataWait;
 /// node is fenced, which takes longer than this.
 const PAUSE_MS: u64 = 2_500;
 
+/// Time after the start of a successful metadata request for which the settings count as current.
+const SETTINGS_VALID_MS: u64 = 5_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct PauseGuard {
     last_active_ms: Option<u64>,
     is_metadata_stale: bool,
     /// Whether the metadata must be refreshed before the store is changed. Implied by `is_metadata_stale`.
     may_have_missed_recovery: bool,
-    /// The number of the metadata request in flight.
-    request: Option<u64>,
+    /// The number of the metadata request in flight, and when it began.
+    request: Option<(u64, u64)>,
+    settings_valid_until_ms: u64,
+    /// Whether records are to be deleted, and the settings expire soon or have expired.
+    needs_settings: bool,
     /// The replicas that a recovery may be giving up. Implies `may_have_missed_recovery`.
     ignored_replicas: BTreeSet<(RaftGroupId, NodeId)>,
 }
@@ -64,6 +72,17 @@ impl PauseGuard {
 }
 
 impl ShardContext {
+    /// Returns whether the settings are current enough to delete records by them. If not, the caller must try again, and the
+    /// periodic tasks request the metadata meanwhile.
+    pub(crate) fn try_confirm_settings(&mut self) -> bool {
+        if self.snapshot.brokers.len() < 2 || InternalBug::OutdatedSettingsApplied.is_planted() {
+            return true;
+        }
+        let remaining_ms = self.pause.settings_valid_until_ms.saturating_sub(self.now.mono_ms);
+        self.pause.needs_settings |= remaining_ms < SETTINGS_VALID_MS / 2;
+        remaining_ms > 0 && !self.pause.is_metadata_stale
+    }
+
     /// Returns whether this shard reaches no majority of all nodes.
     pub(crate) fn is_cut_off(&self) -> bool {
         let nodes = &self.snapshot.brokers;
@@ -109,9 +128,11 @@ impl Shard {
     /// Requests the current metadata if it is needed, and no request is in flight.
     pub(crate) fn refresh_outdated_metadata(&mut self) {
         let context = &mut self.context;
-        if context.pause.may_have_missed_recovery && context.pause.request.is_none() {
+        let is_needed =
+            std::mem::take(&mut context.pause.needs_settings) || context.pause.may_have_missed_recovery;
+        if is_needed && context.pause.request.is_none() {
             let number = context.allocate_number();
-            context.pause.request = Some(number);
+            context.pause.request = Some((number, context.now.mono_ms));
             let wait = MetadataWait { shard: context.id, group: RaftGroupId::METADATA, number };
             self.request_metadata(wait);
         }
@@ -120,13 +141,11 @@ impl Shard {
     /// Handles the end of any metadata request. A failed one is repeated by the periodic tasks.
     pub(crate) fn on_metadata_request_done(&mut self, wait: MetadataWait, is_current: bool) {
         let pause = &mut self.context.pause;
-        if pause.request.take_if(|number| *number == wait.number).is_none() {
-            return;
-        }
-        pause.may_have_missed_recovery = !is_current;
-        pause.is_metadata_stale &= !is_current;
+        let Some((_, began_ms)) = pause.request.take_if(|(number, _)| *number == wait.number) else { return };
         if is_current {
+            (pause.may_have_missed_recovery, pause.is_metadata_stale) = (false, false);
             pause.ignored_replicas.clear();
+            pause.settings_valid_until_ms = began_ms + SETTINGS_VALID_MS;
         }
         if pause.is_metadata_stale {
             // A replica that was not paused can accept records without a controller.

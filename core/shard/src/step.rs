@@ -285,7 +285,6 @@ impl Shard {
         self.health.check(&mut self.context, is_starting);
         self.advance_lost_files();
         self.storage.announce_corruption(&mut self.context);
-        self.refresh_outdated_metadata();
         self.continue_recovered_replicas();
         self.replication.compare_log_starts(&mut self.context);
         let requests = self.replication.request_new_peer_ids(&self.context);
@@ -294,6 +293,7 @@ impl Shard {
         let waits = self.coordinators.restart_metadata_waits(&mut self.context);
         waits.into_iter().for_each(|wait| self.request_metadata(wait));
         self.storage.check_retention(&mut self.context);
+        self.refresh_outdated_metadata();
         self.storage.scrub_due(&mut self.context);
         if self.context.limits.tiering.is_some() {
             self.context.remote.cache.expire(now_ms);

@@ -89,6 +89,8 @@ pub struct RunPlan {
     pub has_late_cancels: bool,
     /// Whether every round gives up nodes, all of which still have their disks.
     pub has_returning_nodes: bool,
+    /// Whether its topics begin with a retention, which is lifted while a node cannot reach the active controller.
+    pub has_lifted_retention: bool,
     /// Number of client operations before the faults stop.
     pub operations: u64,
     /// Maximum number of crashes.
@@ -189,6 +191,7 @@ impl RunPlan {
             is_large: false,
             has_late_cancels: false,
             has_returning_nodes: false,
+            has_lifted_retention: false,
             operations: 700,
             crashes: 6,
             power_cuts: true,

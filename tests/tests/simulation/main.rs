@@ -109,6 +109,12 @@ fn fresh_seeds_of_nodes_mistaken_for_dead() {
     run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::mistaken_for_dead);
 }
 
+/// Simulates large clusters in which a node misses a change of the retention.
+#[test]
+fn fresh_seeds_of_lifted_retention() {
+    run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::lifted_retention);
+}
+
 /// Simulates three nodes with one of two incidents: disks that fill up, or a node that is restored from an
 /// older copy of its disk.
 #[test]

@@ -438,6 +438,8 @@ fn planted_bugs_of_large_clusters_are_found() {
     }
     let bug = PlantedBug::Internal(InternalBug::PauseIgnored);
     assert_planted_bug_is_detected(bug, 3, RunPlan::mistaken_for_dead);
+    let bug = PlantedBug::Internal(InternalBug::OutdatedSettingsApplied);
+    assert_planted_bug_is_detected(bug, 1, RunPlan::lifted_retention);
     let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);
     assert_planted_bug_is_detected(bug, 2, RunPlan::late_cancels);
 }

@@ -240,6 +240,8 @@ pub enum InternalBug {
     CompletionUnconfirmed,
     /// A node that returns while its recovery is being committed still gets the votes and acknowledgements of the survivors.
     ReturnedNodeHeard,
+    /// Retention and compaction follow settings that were changed while the node could not hear of it.
+    OutdatedSettingsApplied,
 }
 
 #[cfg(debug_assertions)]

@@ -307,7 +307,13 @@ impl ControllerHost {
         let is_joining = !context.driver.contains(RaftGroupId::METADATA);
         let readable = self.visible_index();
         let is_due = |(sequence, forward): (&u64, &Forward)| match &forward.stage {
-            Stage::Responded { index, .. } if is_joining || *index <= readable => Some(*sequence),
+            Stage::Responded { index, .. } if *index <= readable => Some(*sequence),
+            // A joining node has no metadata to wait for, but a shard must not take its own for current.
+            Stage::Responded { .. }
+                if is_joining && !matches!(forward.requester, Requester::Coordinator(_)) =>
+            {
+                Some(*sequence)
+            }
             _ => None,
         };
         let due: Vec<u64> = self.forwards.by_sequence.iter().filter_map(is_due).collect();

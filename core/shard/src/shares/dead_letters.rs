@@ -129,6 +129,10 @@ impl SharePartition {
         let Some(settings) = &snapshot.groups.settings(&self.key.group).dead_letters else { return };
         let topic = snapshot.topic(&settings.topic);
         if let Some(reason) = blocked_reason(settings, topic.map(|topic| &**topic)) {
+            if !context.try_confirm_settings() {
+                self.outbox.due_ms = now_ms + PAUSE_MS;
+                return;
+            }
             return self.archive_without_dead_letters(context, i64::MAX, &reason, stats);
         }
         self.outbox.due_ms = now_ms + PAUSE_MS;

@@ -164,7 +164,8 @@ impl Storage {
             }
         }
         match dirtiest {
-            Some((_, group)) => self.begin_round(context, group),
+            Some((_, group)) if context.try_confirm_settings() => self.begin_round(context, group),
+            Some(_) => {}
             None if lacks_checkpoint => {
                 if self.compactor.next_checkpoint.is_none() {
                     self.checkpoint(context);

@@ -55,6 +55,8 @@ pub(super) struct Storage {
     replaced_dirs: set_aside::ReplacedReplicaDirs,
     /// When retention was last checked.
     last_retention_check_ms: u64,
+    /// Whether the last retention check has found expired records, but could not confirm the settings.
+    is_retention_waiting: bool,
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! looks for logs to compact.
 
 use chronik_raft::leadership::Leadership;
-use chronik_wal::types::RaftGroupId;
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::Storage;
 use super::direct_write_region::trim_pool;
@@ -49,23 +49,33 @@ impl Storage {
         self.release_idle_regions(context);
         trim_pool(context);
         self.select_compaction(context);
-        if now_ms < self.last_retention_check_ms.saturating_add(context.retention_interval_ms()) {
+        let can_resume = self.is_retention_waiting && context.try_confirm_settings();
+        if !can_resume
+            && now_ms < self.last_retention_check_ms.saturating_add(context.retention_interval_ms())
+        {
             return;
         }
-        self.last_retention_check_ms = now_ms;
-        let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
-        groups.into_iter().for_each(|group| apply_retention(context, group));
+        (self.last_retention_check_ms, self.is_retention_waiting) = (now_ms, false);
+        for group in Vec::from_iter(context.partitions.keys().copied()) {
+            expire_producers(context, group);
+            match retained_start(context, group) {
+                Some(start) if context.try_confirm_settings() => {
+                    delete_segments_before(context, group, start)
+                }
+                Some(_) => self.is_retention_waiting = true,
+                None => {}
+            }
+        }
     }
 }
 
-/// Proposes the log start that retention requires, and removes expired producers.
-fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
-    expire_producers(context, group);
+/// Returns the new log start that retention requires of a partition that this shard leads.
+fn retained_start(context: &ShardContext, group: RaftGroupId) -> Option<KafkaOffset> {
     let wall_ms = context.now.wall_ms;
     let is_leader = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
     // A mirror's log start follows that of its source, whose segments expire at other times.
     let is_mirror = context.is_mirror(group);
-    let Some(partition) = context.partitions.get_mut(&group) else { return };
+    let partition = context.partitions.get(&group)?;
     if !is_leader
         || is_mirror
         || partition.trimming
@@ -73,11 +83,11 @@ fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
         || group == RaftGroupId::METADATA
         || !partition.config.cleanup_delete
     {
-        return;
+        return None;
     }
     // The objects are older than the segments, so `tiering/retention.rs` decides for both.
     if partition.objects().is_some_and(|list| !list.rows().is_empty()) && partition.is_retained_in_store() {
-        return;
+        return None;
     }
     let config = &partition.config;
     let limit = |value: Option<u64>| value.and_then(|value| i64::try_from(value).ok()).unwrap_or(-1);
@@ -87,7 +97,11 @@ fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
         wall_ms,
         partition.high_watermark,
     );
-    let Some(start) = candidate.filter(|start| *start > partition.log_start) else { return };
+    candidate.filter(|start| *start > partition.log_start)
+}
+
+fn delete_segments_before(context: &mut ShardContext, group: RaftGroupId, start: KafkaOffset) {
+    let Some(partition) = context.partitions.get_mut(&group) else { return };
     partition.trimming = true;
     tracing::info!(
         topic = &*partition.name.topic,

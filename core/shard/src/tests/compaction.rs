@@ -22,7 +22,7 @@ use crate::topics::roll_policy;
 
 /// Topic configs that roll a new segment every second while records arrive, and compact as soon as a segment
 /// is closed.
-const COMPACTED_CONFIGS: [(&str, &str); 4] = [
+pub(super) const COMPACTED_CONFIGS: [(&str, &str); 4] = [
     ("cleanup.policy", "compact"),
     ("segment.ms", "900"),
     ("min.cleanable.dirty.ratio", "0.01"),
@@ -31,7 +31,7 @@ const COMPACTED_CONFIGS: [(&str, &str); 4] = [
 
 /// Time to wait for a compaction round. It is longer than the back-off that follows a check which found
 /// nothing to compact.
-const ROUND_MS: u64 = 20_000;
+pub(super) const ROUND_MS: u64 = 20_000;
 
 const NO_OFFSETS: [i64; 0] = [];
 
@@ -84,7 +84,7 @@ fn consume_all(mut fetch: impl FnMut(i64) -> FetchOutcome) -> Vec<TestRecord> {
 }
 
 impl Cluster {
-    fn produce_keyed(&mut self, group: RaftGroupId, records: &[(&str, Option<&str>)]) {
+    pub(super) fn produce_keyed(&mut self, group: RaftGroupId, records: &[(&str, Option<&str>)]) {
         let leader = self.wait_for_leader(group);
         let batch = keyed_batch(records, self.now.wall_ms);
         let outcome = self.produce(leader, group, batch, Acks::All);
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Returns the records in one replica's own files and memory.
-    fn replica_records(&mut self, node: i32, group: RaftGroupId) -> Vec<TestRecord> {
+    pub(super) fn replica_records(&mut self, node: i32, group: RaftGroupId) -> Vec<TestRecord> {
         consume_all(|offset| {
             let slice = fetch_slice_of(&[(group, offset)], 0);
             match self.call(node, Request::FetchFrom { slice, rack: "here".into() }) {

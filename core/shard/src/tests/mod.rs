@@ -22,6 +22,7 @@ mod limits;
 mod membership;
 mod memory;
 mod offsets;
+mod outdated_settings;
 mod produce;
 mod producers;
 mod quorum_check;

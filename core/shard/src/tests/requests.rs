@@ -3,13 +3,14 @@
 use bytes::{Bytes, BytesMut};
 use chronik_net_codec::StrBytes;
 use chronik_net_codec::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use chronik_net_codec::messages::{CreateTopicsRequest, TopicName};
+use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use chronik_net_codec::messages::{CreateTopicsRequest, IncrementalAlterConfigsRequest, TopicName};
 use chronik_wal::batch;
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::{BatchBuilder, Records};
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 
-use super::WALL_MS;
+use super::{TOPIC, WALL_MS};
 use crate::controller::ControllerRequest;
 use crate::message::*;
 
@@ -116,4 +117,17 @@ pub(crate) fn offsets_in(chunks: &[Bytes]) -> Vec<i64> {
 /// A batch of one short record.
 pub(crate) fn small_batch() -> BytesMut {
     batch_of_values(&[b"value"], WALL_MS)
+}
+
+/// The request that sets a config of the topic.
+pub(crate) fn set_config_request(name: &'static str, value: &'static str) -> ControllerRequest {
+    let config = AlterableConfig::default()
+        .with_name(StrBytes::from_static_str(name))
+        .with_value(Some(StrBytes::from_static_str(value)));
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(2)
+        .with_resource_name(StrBytes::from_static_str(TOPIC))
+        .with_configs(vec![config]);
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    ControllerRequest::IncrementalAlterConfigs(request)
 }

@@ -12,9 +12,7 @@ use chronik_core_metadata::freshness::Freshness;
 use chronik_core_metadata::image;
 use chronik_core_metadata::snapshot::SnapshotBuilder;
 use chronik_core_metadata::state::{Broker, MetadataState, Topic};
-use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
-use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use chronik_net_codec::{ErrorCode, StrBytes};
+use chronik_net_codec::ErrorCode;
 use chronik_raft::driver::NewGroup;
 use chronik_wal::disk::sim::CrashPolicy;
 use chronik_wal::disk::{Disk, SimDisk};
@@ -26,7 +24,9 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use uuid::Uuid;
 
-use super::{batch_of_values, create_topic_request, fetch_slice_of, offsets_in, produce_slice};
+use super::{
+    batch_of_values, create_topic_request, fetch_slice_of, offsets_in, produce_slice, set_config_request,
+};
 use crate::controller::{ControllerHost, ControllerReply, ControllerRequest};
 use crate::message::*;
 use crate::metrics::ShardMetrics;
@@ -342,15 +342,7 @@ impl Rig {
 
     /// Changes a config of the topic [`TOPIC`].
     pub(crate) fn set_config(&mut self, name: &'static str, value: &'static str) {
-        let config = AlterableConfig::default()
-            .with_name(StrBytes::from_static_str(name))
-            .with_value(Some(StrBytes::from_static_str(value)));
-        let resource = AlterConfigsResource::default()
-            .with_resource_type(2)
-            .with_resource_name(StrBytes::from_static_str(TOPIC))
-            .with_configs(vec![config]);
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        match self.admin(ControllerRequest::IncrementalAlterConfigs(request)) {
+        match self.admin(set_config_request(name, value)) {
             ControllerReply::IncrementalAlterConfigs(response) => {
                 assert_eq!(response.responses[0].error_code, 0);
             }

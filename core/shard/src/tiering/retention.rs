@@ -102,6 +102,10 @@ impl Retention {
         let now_ms = context.now.mono_ms;
         let next_check_ms = now_ms.saturating_add(context.retention_interval_ms());
         let partition = &context.partitions[&group];
+        let is_unwanted =
+            partition.objects().is_some_and(|list| list.is_in_use() && must_clear(context, partition, list));
+        let may_clear = !is_unwanted || context.try_confirm_settings();
+        let partition = &context.partitions[&group];
         let Some(list) = partition.objects().filter(|list| list.is_in_use()) else { return };
         let (config, has_no_pending_proposal) =
             (partition.config.tiering, partition.applied >= self.last_proposed_index);
@@ -116,10 +120,10 @@ impl Retention {
         let confirmed_end = self.shared_store.confirmed_end(context, list);
         let is_newly_confirmed = has_no_pending_proposal && self.shared_store.take_new_confirmation();
         let is_local_check_due = self.local_check_at_ms <= now_ms || should_free_disk || is_newly_confirmed;
-        let change = if must_clear(context, partition, list)
+        let change = if is_unwanted
             || (self.lost_object_id > list.cleared() && context.is_backup_enabled(partition))
         {
-            let is_metadata_current = context.snapshot.index >= list.metadata_index();
+            let is_metadata_current = context.snapshot.index >= list.metadata_index() && may_clear;
             is_metadata_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
         } else if config.is_enabled && unrepairable_below.is_some() {
             unrepairable_below.map(TieredChange::LocalStart)
@@ -163,7 +167,8 @@ impl Retention {
         }
     }
 
-    /// Proposes the log start that `retention.ms` and `retention.bytes` require, as far as it is known.
+    /// Proposes the log start that `retention.ms` and `retention.bytes` require, as far as it is known. Returns `Loading` also
+    /// while the settings are being confirmed.
     fn expire(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Result<(), RemoteReadError> {
         let (partition, wall_ms) = (&context.partitions[&group], context.now.wall_ms);
         let Some(list) = partition.objects().filter(|list| !list.rows().is_empty()) else { return Ok(()) };
@@ -192,7 +197,7 @@ impl Retention {
                 .first_object(group, &mut start, has_expired)
                 .map(|oldest| self.oldest_object = oldest);
         }
-        let Some(partition) = context.partitions.get_mut(&group) else { return result };
+        let Some(partition) = context.partitions.get(&group) else { return result };
         // If the local segments alone exceed the size limit, all older objects have expired too.
         let local_ms = retention_ms.filter(|_| start >= partition.local_start()).unwrap_or(-1);
         let local_bytes = retention_bytes.and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1);
@@ -200,6 +205,12 @@ impl Retention {
             partition.files.retention_candidate(local_bytes, local_ms, wall_ms, partition.high_watermark);
         let start: KafkaOffset = start.max(local.unwrap_or_default()).min(partition.high_watermark);
         if start > partition.log_start {
+            if !context.try_confirm_settings() {
+                // Otherwise the next call would not look for the expired objects before it.
+                self.oldest_object = None;
+                return Err(RemoteReadError::Loading);
+            }
+            let Some(partition) = context.partitions.get_mut(&group) else { return result };
             partition.trimming = true;
             let (topic, partition) = (&*partition.name.topic, partition.name.index);
             tracing::info!(

@@ -80,6 +80,8 @@ pub(crate) struct LargeRun {
     stage_since_us: u64,
     inspected_us: u64,
     rounds: u32,
+    /// Whether a node has been cut off from the active controller, so that it misses the lifting of the retention.
+    is_lifting_retention: bool,
     theme: Theme,
     machines: Vec<Machine>,
     /// The nodes that were in the metadata quorum when the round began, and still are.
@@ -105,6 +107,7 @@ impl LargeRun {
             stage_since_us: 0,
             inspected_us: 0,
             rounds: 0,
+            is_lifting_retention: false,
             theme: Theme::LateDisks,
             machines: (0..plan.nodes).map(|node| Machine::new(node >= plan.initial_nodes())).collect(),
             voters: BTreeSet::new(),
@@ -147,6 +150,12 @@ impl RunPlan {
     #[must_use]
     pub fn mistaken_for_dead(seed: u64) -> Self {
         Self { has_returning_nodes: true, ..Self::large(seed) }
+    }
+
+    /// Returns a plan of the large mode in which a node has outdated settings, by which every record has expired.
+    #[must_use]
+    pub fn lifted_retention(seed: u64) -> Self {
+        Self { has_lifted_retention: true, ..Self::large(seed) }
     }
 }
 

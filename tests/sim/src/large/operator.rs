@@ -14,13 +14,13 @@ use chronik_net_codec::messages::create_topics_request::{
 };
 use chronik_net_codec::messages::{UnregisterBrokerRequest, UpdateFeaturesRequest};
 use chronik_net_codec::tags;
-use chronik_tests::topics::str_bytes;
+use chronik_tests::topics::{alter_request, str_bytes};
 use chronik_wal::types::{NodeId, RaftGroupId};
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::machines::Role;
-use super::{Theme, partitions};
+use super::{Stage, Theme, partitions};
 use crate::setup::{node_id, node_number};
 use crate::world::World;
 
@@ -261,7 +261,31 @@ impl World {
             }
         }
         let recovery = snapshot.recoveries().next().map(|recovery| format!("{recovery:?} is not complete"));
-        self.settle_machines(snapshot).or(unsettled).or(recovery)
+        let obstacle = self.settle_machines(snapshot).or(unsettled).or(recovery);
+        self.lift_retention(snapshot, obstacle.is_none()).or(obstacle)
+    }
+
+    /// Lifts the retention of the topics while a node cannot hear of it, and then lets the clients write their first records.
+    fn lift_retention(&mut self, snapshot: &Snapshot, is_settled: bool) -> Option<String> {
+        let expires =
+            |name: &&str| snapshot.topic(name).is_some_and(|topic| topic.config.retention_ms == Some(1));
+        let Some(name) = TOPICS.iter().map(|(name, _)| *name).find(expires) else {
+            return std::mem::take(&mut self.large.is_lifting_retention).then(|| {
+                self.enter(Stage::Work(self.now_us() + 3_000_000));
+                "a node has outdated settings".to_owned()
+            });
+        };
+        if self.large.is_lifting_retention {
+            let request = alter_request(2, name, &[("retention.ms", "-1")]);
+            self.send_to_controller(ControllerRequest::IncrementalAlterConfigs(request));
+        } else if let Some(controller) = self.observer.leader(RaftGroupId::METADATA).filter(|_| is_settled) {
+            let (controller, count) = (controller.node, self.plan.initial_nodes());
+            let node = (controller + self.rng.random_range(1..count)) % count;
+            self.cut_direction(controller, node);
+            self.cut_direction(node, controller);
+            self.large.is_lifting_retention = true;
+        }
+        Some(format!("topic {name} has a retention"))
     }
 
     fn create_large_topic(&mut self, name: &str, factor: i16) {
@@ -272,6 +296,7 @@ impl World {
             ("min.insync.replicas", "1"),
             ("follower.replication.throttled.replicas", throttled),
         ];
+        let retention = self.plan.has_lifted_retention.then_some(("retention.ms", "1"));
         let config = |(name, value)| {
             CreatableTopicConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)))
         };
@@ -279,7 +304,7 @@ impl World {
             .with_name(str_bytes(name).into())
             .with_num_partitions(2)
             .with_replication_factor(factor)
-            .with_configs(configs.map(config).into());
+            .with_configs(configs.into_iter().chain(retention).map(config).collect());
         self.send_to_controller(ControllerRequest::CreateTopics(
             CreateTopicsRequest::default().with_topics(vec![topic]),
         ));
