@@ -2,7 +2,7 @@
 //! Internal.
 //!
 //! The active controller decides and acts. This command says what may be lost, and waits for the leaders.
-//! Invariant: nothing is changed without `--accept-loss`.
+//! Invariants: nothing is changed without `--accept-loss`. With it, every planned loss is shown, even if the request fails.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -107,36 +107,30 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     let timeout = Duration::from_secs(timeout_secs);
     let (deadline, mut run, mut error) = (Deadline::after(timeout), RecoveryRun::new(args.request()), None);
     let preview = RecoveryRequest { accepts_loss: false, ..args.request() };
-    let mut was_repeated = false;
-    let planned = if args.accept_loss {
-        send(&mut client, &preview, Deadline::after(timeout.min(RETRY_TIME)), &mut false)?
+    let mut planned = if args.accept_loss {
+        send(&mut client, &preview, Deadline::after(timeout.min(RETRY_TIME)))?
     } else {
         Vec::new()
     };
+    planned.retain(has_loss);
     while let Some(request) = run.next_request().filter(|_| error.is_none()) {
-        match send(&mut client, &request, Deadline::after(timeout.min(RETRY_TIME)), &mut was_repeated) {
+        match send(&mut client, &request, Deadline::after(timeout.min(RETRY_TIME))) {
             Ok(results) => run.on_response(results),
-            Err(failure) if run.results.is_empty() => return Err(failure),
-            // What has been given up so far must still be shown.
-            Err(failure) => {
-                error = Some(format!("{failure}; run the command again for the other partitions"))
-            }
+            Err(failure) if run.results.is_empty() && planned.is_empty() => return Err(failure),
+            Err(failure) => error = Some(failure.to_string()),
         }
     }
-    // If a response is lost with its controller, the retry finds nothing to do for the partitions that it has recovered.
-    let reported = BTreeSet::from_iter(run.results.iter().map(name));
-    let may_lack_results = was_repeated && error.is_none();
-    let is_unreported = |result: &PartitionRecovery| {
-        may_lack_results && is_recovered(result) && !reported.contains(&name(result))
-    };
-    let unreported = Vec::from_iter(planned.into_iter().filter(is_unreported));
-    if !unreported.is_empty() {
-        let count = unreported.len();
+    // An attempt whose response was lost may have taken effect. Its retry then finds nothing to do, or is rejected.
+    let confirmed = BTreeSet::from_iter(run.results.iter().map(name));
+    planned.retain(|result| !confirmed.contains(&name(result)));
+    let unconfirmed_count = if error.is_some() { planned.len() } else { 0 };
+    if !planned.is_empty() {
+        let count = planned.len();
         print_progress(&format!(
             "{count} partition(s) are listed as planned, because no response has their result"
         ));
     }
-    run.results.extend(unreported);
+    run.results.extend(planned);
     run.results.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
     if args.accept_loss && error.is_none() {
         error =
@@ -144,7 +138,7 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     }
     let leaderless =
         if run.results.is_empty() { leaderless_partitions(args, &mut client, &access)? } else { Vec::new() };
-    Ok(outcome(args, &run.results, &leaderless, error))
+    Ok(outcome(args, (&run.results, unconfirmed_count), &leaderless, error))
 }
 
 /// Returns the selected partitions that have no leader. The controller leaves out those whose replicas are up, even if
@@ -168,7 +162,6 @@ fn send(
     client: &mut Client,
     request: &RecoveryRequest,
     deadline: Deadline,
-    was_repeated: &mut bool,
 ) -> Result<Vec<PartitionRecovery>, Failure> {
     let json = serde_json::to_vec(request).map_err(|error| Failure::Refused(error.to_string()))?;
     let request = UpdateFeaturesRequest::default()
@@ -188,10 +181,7 @@ fn send(
                     "the cluster runs a version that cannot recover partitions: upgrade its nodes".to_owned()
                 }
             },
-            Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => {
-                *was_repeated = true;
-                continue;
-            }
+            Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => continue,
             Some(error) if error.is_retriable() => format!(
                 "no active controller can recover the partitions ({reason}); if a majority of all nodes is permanently \
                  lost, use `cluster recover --unsafe`"
@@ -297,9 +287,10 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
     ]
 }
 
+/// Formats the results, of which `unconfirmed_count` are only plans, because the request has failed.
 fn outcome(
     args: &RecoverPartitionsArgs,
-    results: &[PartitionRecovery],
+    (results, unconfirmed_count): (&[PartitionRecovery], usize),
     leaderless: &[String],
     error: Option<String>,
 ) -> Outcome {
@@ -383,6 +374,10 @@ fn outcome(
     }
     let counts = format!("{} partition(s)", affected.len());
     let summary = match (&error, args.accept_loss) {
+        (Some(error), _) if unconfirmed_count > 0 => format!(
+            "it is unknown whether {unconfirmed_count} of these {counts} were recovered, or still will be: {error}. A node \
+             that has recovered one logs \"recovered a partition\"; for those that stay offline, run the command again"
+        ),
         (Some(error), _) => format!("the recovery of {counts} has begun, but is not complete: {error}"),
         _ if !leaderless.is_empty() => {
             "nothing to recover: every selected partition has enough replicas that are up".to_owned()
@@ -407,7 +402,8 @@ fn outcome(
     let is_ok = error.is_none() && (args.dry_run || is_done);
     let mut json = json!({
         "dry_run": !args.accept_loss,
-        "recovered": if args.accept_loss { recovered.len() } else { 0 },
+        "recovered": if args.accept_loss { recovered.len().saturating_sub(unconfirmed_count) } else { 0 },
+        "unconfirmed": unconfirmed_count,
         "blocked": blocked.len(),
         "partitions": results,
         "warnings": warnings,
@@ -440,12 +436,18 @@ mod tests {
                 discard_objects: false,
                 use_survivor: false,
             };
-            let Outcome { text, is_ok, .. } = outcome(&args, &results, &[], None);
+            let Outcome { text, is_ok, .. } = outcome(&args, (&results, 0), &[], None);
             for part in ["UP TO ALL RECORDS", "switch off", "groups may resume", "stays offline", summary] {
                 assert!(text.contains(part), "{part}: {text}");
             }
             assert!(!text.contains("To use it instead"), "{text}");
             assert_eq!(is_ok, args.dry_run);
+
+            let failed = outcome(&args, (&results, 1), &[], Some("node 4 is up".to_owned()));
+            for part in ["UP TO ALL RECORDS", "it is unknown whether 1 of these 1", "node 4 is up"] {
+                assert!(failed.text.contains(part), "{part}: {}", failed.text);
+            }
+            assert!(!failed.is_ok && failed.json["recovered"] == 0 && failed.json["unconfirmed"] == 1);
         }
     }
 }
