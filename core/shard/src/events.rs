@@ -108,11 +108,12 @@ pub enum Event {
 
 impl Event {
     /// Returns whether this event overtakes the shard's queue. A delayed disk completion would hold up every commit,
-    /// and make a healthy disk look hung. A delayed message of the metadata quorum would depose the active controller.
+    /// and make a healthy disk look hung, as would a delayed status of a shard. A delayed message of the metadata quorum
+    /// would depose the active controller.
     #[must_use]
     pub fn is_urgent(&self) -> bool {
         match self {
-            Self::TurnDurable(_) | Self::TurnRefused | Self::JobDone(..) => true,
+            Self::TurnDurable(_) | Self::TurnRefused | Self::JobDone(..) | Self::Fitness(_) => true,
             Self::Peer { message: PeerMessage::Raft { group, .. }, .. } => *group == RaftGroupId::METADATA,
             _ => false,
         }
