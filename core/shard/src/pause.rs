@@ -40,6 +40,8 @@ pub(crate) struct PauseGuard {
     settings_valid_until_ms: u64,
     /// Whether records are to be deleted, and the settings expire soon or have expired.
     needs_settings: bool,
+    /// Whether the log says that the settings cannot be confirmed.
+    has_warned: bool,
     /// The replicas that a recovery may be giving up. Implies `may_have_missed_recovery`.
     ignored_replicas: BTreeSet<(RaftGroupId, NodeId)>,
 }
@@ -145,7 +147,12 @@ impl Shard {
         if is_current {
             (pause.may_have_missed_recovery, pause.is_metadata_stale) = (false, false);
             pause.ignored_replicas.clear();
-            pause.settings_valid_until_ms = began_ms + SETTINGS_VALID_MS;
+            (pause.settings_valid_until_ms, pause.has_warned) = (began_ms + SETTINGS_VALID_MS, false);
+        } else if !pause.may_have_missed_recovery && !std::mem::replace(&mut pause.has_warned, true) {
+            tracing::warn!(
+                shard = wait.shard.0,
+                "retention and compaction wait until the active controller has confirmed their settings"
+            );
         }
         if pause.is_metadata_stale {
             // A replica that was not paused can accept records without a controller.

@@ -123,7 +123,7 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     // An attempt whose response was lost may have taken effect. Its retry then finds nothing to do, or is rejected.
     let confirmed = BTreeSet::from_iter(run.results.iter().map(name));
     planned.retain(|result| !confirmed.contains(&name(result)));
-    let unconfirmed_count = if error.is_some() { planned.len() } else { 0 };
+    let unconfirmed = if error.is_some() { planned.clone() } else { Vec::new() };
     if !planned.is_empty() {
         let count = planned.len();
         print_progress(&format!(
@@ -138,7 +138,7 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     }
     let leaderless =
         if run.results.is_empty() { leaderless_partitions(args, &mut client, &access)? } else { Vec::new() };
-    Ok(outcome(args, (&run.results, unconfirmed_count), &leaderless, error))
+    Ok(outcome(args, (&run.results, &unconfirmed), &leaderless, error))
 }
 
 /// Returns the selected partitions that have no leader. The controller leaves out those whose replicas are up, even if
@@ -287,10 +287,10 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
     ]
 }
 
-/// Formats the results, of which `unconfirmed_count` are only plans, because the request has failed.
+/// Formats the results, of which the `unconfirmed` ones are only plans, because the request has failed.
 fn outcome(
     args: &RecoverPartitionsArgs,
-    (results, unconfirmed_count): (&[PartitionRecovery], usize),
+    (results, unconfirmed): (&[PartitionRecovery], &[PartitionRecovery]),
     leaderless: &[String],
     error: Option<String>,
 ) -> Outcome {
@@ -372,7 +372,8 @@ fn outcome(
             result.reason.as_deref().unwrap_or_default()
         );
     }
-    let counts = format!("{} partition(s)", affected.len());
+    let (counts, unconfirmed_count) = (format!("{} partition(s)", affected.len()), unconfirmed.len());
+    let recovered_count = recovered.len() - unconfirmed.iter().filter(|result| is_recovered(result)).count();
     let summary = match (&error, args.accept_loss) {
         (Some(error), _) if unconfirmed_count > 0 => format!(
             "it is unknown whether {unconfirmed_count} of these {counts} were recovered, or still will be: {error}. A node \
@@ -402,14 +403,17 @@ fn outcome(
     let is_ok = error.is_none() && (args.dry_run || is_done);
     let mut json = json!({
         "dry_run": !args.accept_loss,
-        "recovered": if args.accept_loss { recovered.len().saturating_sub(unconfirmed_count) } else { 0 },
+        "recovered": if args.accept_loss { recovered_count } else { 0 },
         "unconfirmed": unconfirmed_count,
         "blocked": blocked.len(),
         "partitions": results,
         "warnings": warnings,
     });
     if !is_ok {
-        json["error"] = summary.into();
+        json["error"] = match blocked.len() {
+            0 => summary.into(),
+            count => format!("{count} partition(s) stay offline; {summary}").into(),
+        };
     }
     Outcome::new(text, json, is_ok)
 }
@@ -436,14 +440,14 @@ mod tests {
                 discard_objects: false,
                 use_survivor: false,
             };
-            let Outcome { text, is_ok, .. } = outcome(&args, (&results, 0), &[], None);
+            let Outcome { text, is_ok, .. } = outcome(&args, (&results, &[]), &[], None);
             for part in ["UP TO ALL RECORDS", "switch off", "groups may resume", "stays offline", summary] {
                 assert!(text.contains(part), "{part}: {text}");
             }
             assert!(!text.contains("To use it instead"), "{text}");
             assert_eq!(is_ok, args.dry_run);
 
-            let failed = outcome(&args, (&results, 1), &[], Some("node 4 is up".to_owned()));
+            let failed = outcome(&args, (&results, &results), &[], Some("node 4 is up".to_owned()));
             for part in ["UP TO ALL RECORDS", "it is unknown whether 1 of these 1", "node 4 is up"] {
                 assert!(failed.text.contains(part), "{part}: {}", failed.text);
             }

@@ -79,6 +79,10 @@ impl PendingPlan {
         self.needs_quorum_check || self.depends_on.is_some()
     }
 
+    fn is_read_barrier(&self) -> bool {
+        matches!(&self.reply, ControllerReply::AutoCreate(topics) if topics.is_empty())
+    }
+
     /// Returns whether another node waits for the reply.
     pub(super) fn has_remote_requester(&self) -> bool {
         matches!(self.requester, PlanRequester::Node { .. })
@@ -310,7 +314,8 @@ impl ControllerHost {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
         match plan.requester {
-            PlanRequester::Node { node, request_id } if plan.is_noop => {
+            // A read barrier may be repeated, and those of all shards would crowd out the other responses.
+            PlanRequester::Node { node, request_id } if plan.is_noop && !plan.is_read_barrier() => {
                 let body = encode_reply(&ForwardReply::Done { index: self.applied, reply: plan.reply });
                 let evicted = self.response_cache.insert(node, request_id, body.clone(), context.now.mono_ms);
                 context.record_limit_hit(Limit::AdminRequestIds, evicted);
@@ -327,8 +332,7 @@ impl ControllerHost {
         }
         let requester = std::mem::replace(&mut plan.requester, PlanRequester::Controller);
         // An empty reply has no place for an error, and would confirm that the requester's metadata is current.
-        let is_catch_up = matches!(&plan.reply, ControllerReply::AutoCreate(topics) if topics.is_empty());
-        let mut reply = match plan.may_be_stale() || is_catch_up {
+        let mut reply = match plan.may_be_stale() || plan.is_read_barrier() {
             true => ControllerReply::Refused(
                 ResponseError::RequestTimedOut,
                 "the metadata quorum did not respond in time".to_owned(),

@@ -130,8 +130,7 @@ impl SharePartition {
         let topic = snapshot.topic(&settings.topic);
         if let Some(reason) = blocked_reason(settings, topic.map(|topic| &**topic)) {
             if !context.try_confirm_settings() {
-                self.outbox.due_ms = now_ms + PAUSE_MS;
-                return;
+                return self.retry_later(context, "the active controller has not confirmed its settings");
             }
             return self.archive_without_dead_letters(context, i64::MAX, &reason, stats);
         }
