@@ -155,25 +155,36 @@ fn planted_bugs_of_clusters_are_found() {
         (PlantedBug::InBroker(Bug::HardStateDropped), 2),
         (PlantedBug::InBroker(Bug::TruncationSkipped), 3),
         (PlantedBug::InBroker(Bug::ProducersForgotten), 0),
-        (PlantedBug::InBroker(Bug::QuorumUnchecked), 412),
+        (PlantedBug::InBroker(Bug::QuorumUnchecked), 464),
         (PlantedBug::InBroker(Bug::WaiterByIndex), 9),
         (PlantedBug::InBroker(Bug::TrimmedAlone), 7),
-        (PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 1_299),
     ];
     let find = |(planted_bug, first): (PlantedBug, u64)| {
         // Wipe disks only for the bug that requires it. The other bugs are detected sooner without wipes.
         let has_disk_wipes = planted_bug == PlantedBug::WipedNodeKeepsIdentity;
-        let has_compaction = planted_bug == PlantedBug::InBroker(Bug::TombstoneRemovedEarly);
-        let plan = |seed| RunPlan {
-            has_disk_wipes,
-            bit_rot: false,
-            has_compaction,
-            ..RunPlan::fixed_cluster(seed, 3)
-        };
+        let plan = |seed| RunPlan { has_disk_wipes, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
         assert_planted_bug_is_detected(planted_bug, first, plan);
     };
     // The scope panics if any of its threads does.
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
+}
+
+/// This bug shows only if a replica lags while a key is deleted, so the only faults are those of the network.
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_tombstone_that_is_removed_early_is_found() {
+    assert_planted_bug_is_detected(PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 11, |seed| RunPlan {
+        operations: 400,
+        has_compaction: true,
+        has_disk_wipes: false,
+        bit_rot: false,
+        crashes: 0,
+        disk_faults: false,
+        clock_jumps: false,
+        has_topic_recreation: false,
+        deletes_records: false,
+        ..RunPlan::fixed_cluster(seed, 3)
+    });
 }
 
 /// Bugs that keep a node from recovering from a full disk or from a restored backup.

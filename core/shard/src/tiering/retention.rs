@@ -102,10 +102,6 @@ impl Retention {
         let now_ms = context.now.mono_ms;
         let next_check_ms = now_ms.saturating_add(context.retention_interval_ms());
         let partition = &context.partitions[&group];
-        let is_unwanted =
-            partition.objects().is_some_and(|list| list.is_in_use() && must_clear(context, partition, list));
-        let may_clear = !is_unwanted || context.try_confirm_settings();
-        let partition = &context.partitions[&group];
         let Some(list) = partition.objects().filter(|list| list.is_in_use()) else { return };
         let (config, has_no_pending_proposal) =
             (partition.config.tiering, partition.applied >= self.last_proposed_index);
@@ -120,10 +116,10 @@ impl Retention {
         let confirmed_end = self.shared_store.confirmed_end(context, list);
         let is_newly_confirmed = has_no_pending_proposal && self.shared_store.take_new_confirmation();
         let is_local_check_due = self.local_check_at_ms <= now_ms || should_free_disk || is_newly_confirmed;
-        let change = if is_unwanted
+        let change = if must_clear(context, partition, list)
             || (self.lost_object_id > list.cleared() && context.is_backup_enabled(partition))
         {
-            let is_metadata_current = context.snapshot.index >= list.metadata_index() && may_clear;
+            let is_metadata_current = context.snapshot.index >= list.metadata_index();
             is_metadata_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
         } else if config.is_enabled && unrepairable_below.is_some() {
             unrepairable_below.map(TieredChange::LocalStart)
@@ -147,9 +143,13 @@ impl Retention {
         } else {
             None
         };
+        // If tiered storage has been disabled, the objects that would replace the segments may be deleted next.
+        let awaits_settings = change.is_some() && !context.try_confirm_settings();
         if matches!(change, Some(TieredChange::LocalStart(start)) if start > confirmed_end) {
             let retry_at_ms = self.shared_store.query(context, group, owns_store);
             self.local_check_at_ms = self.local_check_at_ms.min(retry_at_ms);
+        } else if awaits_settings {
+            self.local_check_at_ms = now_ms;
         } else if let Some(change) = change.filter(|_| has_no_pending_proposal) {
             let repeated = object_entry_to_repeat(context, group, change);
             if repeated.is_some() && has_unapplied_list_change(context, group) {

@@ -1,7 +1,7 @@
 //! A recovery or a repair leaves a tiered log that ends before its object list: new records never get the objects' offsets.
 
 use chronik_net::codec::ApiKey;
-use chronik_tests::topics::str_bytes;
+use chronik_tests::topics::{alter, str_bytes};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use tempfile::TempDir;
@@ -366,4 +366,35 @@ fn a_log_continues_without_an_object_that_is_missing() {
         Vec::from_iter(from_local.lines().map(|line| line.parse::<i64>().unwrap())),
         Vec::from_iter(key.next.0..9)
     );
+}
+
+/// If tiered storage were disabled too, the objects would be deleted next.
+#[test]
+fn a_leader_deletes_no_segment_by_a_local_retention_that_it_has_not_heard_was_lifted() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("tiered-outdated-bucket");
+    let mut options = Options::five_nodes().with_proxies().kafka("log.retention.check.interval.ms", "200");
+    options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
+    let mut cluster = Cluster::start_with("tiered-outdated", options);
+    let status: serde_json::Value = cluster.run_command("cluster status --json").parse().unwrap();
+    let controller = status["metadata_leader"].as_i64().unwrap() as i32;
+    let leader = controller % 5 + 1;
+    cluster.create_on_nodes("t", &[&[leader]], &TIERED_TOPIC_CONFIGS);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+
+    cluster.network_faults().block_between(controller, leader);
+    alter(&mut cluster.connect(controller), "t", &[("local.retention.ms", "-2")]);
+    cluster.wait("a record is acknowledged", FORMATION_TIMEOUT, |cluster| {
+        cluster.connect(leader).produce("t", 0, batch(&["a"])).is_ok_and(|one| one.error == ErrorCode::None)
+    });
+    cluster.wait("it is uploaded", FORMATION_TIMEOUT, |cluster| {
+        matches!(list_offset(&mut cluster.connect(leader), "t", 0, -5), (0, 0..))
+    });
+    std::thread::sleep(Duration::from_secs(3));
+    cluster.network_faults().heal();
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(list_offset(&mut cluster.connect(leader), "t", 0, -4), (0, 0));
+
+    cluster.run_command("topic alter t --config local.retention.ms=1");
+    wait_until_remote(&mut cluster.connect(leader), "t", 0);
 }
