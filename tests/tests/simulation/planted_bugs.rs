@@ -443,7 +443,7 @@ fn planted_bugs_of_large_clusters_are_found() {
         (InternalBug::CancelledCopyCounts, 164),
         (InternalBug::EarlyTakeover, 3),
         (InternalBug::LogStartsNotCompared, 8),
-        (InternalBug::ReturnedNodeHeard, 556_887),
+        (InternalBug::ReturnedNodeAccepted, 556_887),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }

@@ -239,7 +239,7 @@ pub enum InternalBug {
     /// A leader that was replaced without noticing reports a reassignment as complete.
     CompletionUnconfirmed,
     /// A node that returns while its recovery is being committed still gets the votes and acknowledgements of the survivors.
-    ReturnedNodeHeard,
+    ReturnedNodeAccepted,
     /// Retention and compaction follow settings that were changed while the node could not hear of it.
     OutdatedSettingsApplied,
 }

@@ -225,7 +225,7 @@ impl ControllerHost {
             Purpose::Recovery(_) => None,
         };
         let accepts_loss = matches!(&request.purpose, Purpose::Recovery(request) if request.accepts_loss);
-        let processes = (accepts_loss && !InternalBug::ReturnedNodeHeard.is_planted())
+        let processes = (accepts_loss && !InternalBug::ReturnedNodeAccepted.is_planted())
             .then(|| self.node_processes(context));
         let mut inspection = Inspection {
             request,

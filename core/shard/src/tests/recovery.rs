@@ -64,7 +64,7 @@ fn a_survivor_ignores_a_returned_node_until_the_recovery_is_committed() {
 }
 
 #[test]
-fn a_returned_node_is_heard_again_if_the_recovery_is_lost_with_its_controller() {
+fn a_returned_node_is_accepted_again_if_the_recovery_is_lost_with_its_controller() {
     let (mut cluster, group, [controller, _, survivor]) = with_uncommitted_recovery();
     let old_peer = peer_id(&cluster, survivor, group);
     cluster.kill(controller, true);

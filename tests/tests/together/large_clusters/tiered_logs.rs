@@ -370,7 +370,7 @@ fn a_log_continues_without_an_object_that_is_missing() {
 
 /// If tiered storage were disabled too, the objects would be deleted next.
 #[test]
-fn a_leader_deletes_no_segment_by_a_local_retention_that_it_has_not_heard_was_lifted() {
+fn a_cut_off_leader_deletes_no_segment_by_a_local_retention_that_was_lifted() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("tiered-outdated-bucket");
     let mut options = Options::five_nodes().with_proxies().kafka("log.retention.check.interval.ms", "200");
