@@ -27,7 +27,7 @@ use super::assigner::MirrorPartition;
 use super::resume::{ResumeSearch, SearchProgress};
 use super::source::{OffsetSpec, PartitionFetch, SourceClient, to_cursor_input};
 use super::status::PartitionProgress;
-use super::{Source, TICK, lock};
+use super::{Source, TICK, compaction, lock};
 
 /// Time for which the source may hold a fetch that finds no records.
 const MAX_WAIT_MS: i32 = 400;
@@ -139,8 +139,10 @@ impl Fetcher<'_> {
         match self.fetch(&groups, max_bytes) {
             Ok(rows) => {
                 let previous_offsets = self.fetch_offsets(&groups);
+                let held = self.held_partitions(&groups, &rows);
                 let converted = rows.iter().map(|(index, row)| {
-                    (groups[*index], self.handle_partition_response(groups[*index], row, requested_at))
+                    let group = groups[*index];
+                    (group, self.handle_partition_response(group, row, requested_at, held.get(&group)))
                 });
                 let converted = converted.collect();
                 self.record_fetched_bytes(rows.values().map(FetchPartitionResponse::record_bytes).sum());
@@ -149,6 +151,11 @@ impl Fetcher<'_> {
                 self.append(converted);
                 if self.fetch_offsets(&groups) == previous_offsets {
                     std::thread::sleep(IDLE_FETCH_INTERVAL.saturating_sub(requested_at.elapsed()));
+                }
+                // A request after the fetch has lost the connection, so each last batch is compared again.
+                if !self.client.is_connected(self.address) {
+                    self.wait_for_appends();
+                    groups.iter().for_each(|group| self.reset_partition(*group, None, Duration::ZERO));
                 }
             }
             Err(error) => {
@@ -160,6 +167,18 @@ impl Fetcher<'_> {
                 self.source.needs_metadata_refresh.store(true, Ordering::Relaxed);
             }
         }
+    }
+
+    /// Returns the partitions of a response whose records must not be appended yet, each with the reason.
+    fn held_partitions(
+        &mut self,
+        groups: &[RaftGroupId],
+        rows: &BTreeMap<usize, FetchPartitionResponse>,
+    ) -> BTreeMap<RaftGroupId, String> {
+        let with_records = rows.iter().filter(|(_, row)| row.record_bytes() > 0);
+        let fetched: Vec<&MirrorPartition> =
+            with_records.map(|(index, _)| &self.partitions[&groups[*index]].target).collect();
+        compaction::held_partitions(self.source, &mut self.client, self.address, &fetched)
     }
 
     fn fetch_offsets(&self, groups: &[RaftGroupId]) -> Vec<Option<KafkaOffset>> {
@@ -287,10 +306,13 @@ impl Fetcher<'_> {
         group: RaftGroupId,
         row: &FetchPartitionResponse,
         requested_at: Instant,
+        hold_reason: Option<&String>,
     ) -> Vec<BytesMut> {
         let mut converted = Vec::new();
         let result = match row.error {
-            ErrorCode::None => self.handle_fetched_records(group, row, requested_at, &mut converted),
+            ErrorCode::None => {
+                self.handle_fetched_records(group, row, requested_at, hold_reason, &mut converted)
+            }
             ErrorCode::OffsetOutOfRange => self.check_range(group),
             error => {
                 self.source.needs_metadata_refresh.fetch_or(error.retriable(), Ordering::Relaxed);
@@ -323,6 +345,7 @@ impl Fetcher<'_> {
         group: RaftGroupId,
         row: &FetchPartitionResponse,
         requested_at: Instant,
+        hold_reason: Option<&String>,
         out: &mut Vec<BytesMut>,
     ) -> Result<(), String> {
         if let Some(diverging) = row.diverging_epoch {
@@ -342,6 +365,14 @@ impl Fetcher<'_> {
         };
         if row.record_bytes() > 0 {
             *last_nonempty_fetch = self.fetch_count;
+        }
+        if let Some(reason) = hold_reason {
+            // The cursor has not passed these records, so they are fetched again.
+            self.back_off(group, reason.clone(), RETRY_BACKOFF);
+            self.update_progress(group, |progress| {
+                progress.record_source_offsets(row.last_stable_offset, row.high_watermark, requested_at);
+            });
+            return Ok(());
         }
         cursor.convert(to_cursor_input(row), out).map_err(|error| error.to_string())?;
         let (is_ahead, source_start) = (cursor.end().0 > row.high_watermark, source_start.0);

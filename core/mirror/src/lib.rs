@@ -5,6 +5,7 @@
 //! assigner.rs   one thread per source: gives the partitions that this node leads to the fetchers
 //! fetcher.rs    one thread per source broker: fetches, converts and appends batches
 //! appends.rs    the appends of a fetcher that are being committed
+//! compaction.rs holds records back that this cluster would compact by outdated configs
 //! resume.rs     finds a partition's last batch, to compare it with the source
 //! sync.rs       one thread per source: runs topics.rs and acls.rs on the active controller's node, and offsets.rs
 //! jobs.rs       one thread per command: check.rs, consumers.rs, verify.rs with compare.rs
@@ -24,6 +25,7 @@ mod appends;
 mod assigner;
 mod check;
 pub mod command;
+mod compaction;
 mod compare;
 mod consumers;
 mod fetcher;

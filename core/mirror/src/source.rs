@@ -256,17 +256,32 @@ impl SourceClient {
         &mut self,
         topics: &[&str],
     ) -> Result<BTreeMap<String, Result<Configs, String>>, String> {
+        self.describe_selected_configs(None, topics, None)
+    }
+
+    /// Like [`Self::describe_topic_configs`], optionally from one broker and only for the configs in `keys`.
+    pub(super) fn describe_selected_configs(
+        &mut self,
+        address: Option<&str>,
+        topics: &[&str],
+        keys: Option<&[&str]>,
+    ) -> Result<BTreeMap<String, Result<Configs, String>>, String> {
         let mut found = BTreeMap::new();
         for names in topics.chunks(CONFIG_TOPICS_MAX) {
             let resource = |name: &&str| {
                 DescribeConfigsResource::default()
                     .with_resource_type(RESOURCE_TOPIC)
                     .with_resource_name(topic_name(name).0)
-                    .with_configuration_keys(None)
+                    .with_configuration_keys(
+                        keys.map(|keys| keys.iter().map(|key| topic_name(key).0).collect()),
+                    )
             };
             let request =
                 DescribeConfigsRequest::default().with_resources(names.iter().map(resource).collect());
-            let response: DescribeConfigsResponse = self.send_to_any(ApiKey::DescribeConfigs, &request)?;
+            let response: DescribeConfigsResponse = match address {
+                Some(address) => self.send(address, ApiKey::DescribeConfigs, &request)?,
+                None => self.send_to_any(ApiKey::DescribeConfigs, &request)?,
+            };
             for result in response.results {
                 let rows = result.configs.iter().filter_map(|row| {
                     let is_topic_override = row.config_source == DYNAMIC_TOPIC_CONFIG;

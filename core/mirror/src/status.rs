@@ -22,6 +22,8 @@ pub(super) struct SharedStatus {
     pub(super) offsets_copied_at: Option<Instant>,
     /// The start of the last successful search for topics.
     pub(super) topics_discovered_at: Option<Instant>,
+    /// The topics whose records wait for the source's new configs, until the sync thread takes them.
+    pub(super) outdated_topics: BTreeSet<String>,
 }
 
 /// The progress of a partition that this node leads.

@@ -9,7 +9,7 @@ use chronik_core_metadata::mirror::Phase;
 use super::offsets::OffsetCopier;
 use super::source::SourceClient;
 use super::status::COPY_ACLS;
-use super::{Source, acls, topics};
+use super::{Source, acls, compaction, topics};
 
 /// Intervals between two searches for topics, and between two rounds of offsets.
 const TOPIC_SYNC_INTERVAL: Duration = Duration::from_secs(30);
@@ -33,6 +33,10 @@ pub(super) fn run(source: &Arc<Source>) {
         let is_due = |at: Instant, interval| {
             at.elapsed() >= if is_draining { DRAINING_SYNC_INTERVAL } else { interval }
         };
+        if let Some(settings) = settings {
+            // After a failure, the fetchers name the topics again, and the next search reports the cause.
+            drop(compaction::copy_outdated_configs(source, &mut client, &snapshot, settings));
+        }
         match settings.filter(|_| snapshot.controller == Some(snapshot.node)) {
             Some(settings) => {
                 let is_current = |(at, revision, is_ok): (Instant, u64, bool)| {
@@ -41,7 +45,11 @@ pub(super) fn run(source: &Arc<Source>) {
                 };
                 if !last_discovery.is_some_and(is_current) {
                     let started_at = Instant::now();
-                    let error = topics::sync_topics(source, &mut client, &snapshot, settings).err();
+                    // ORDER: a promotion relies on the search to cover every topic that was draining at its start.
+                    let error = match source.local.caught_up_snapshot() {
+                        Some(current) => topics::sync_topics(source, &mut client, &current, settings).err(),
+                        None => Some("the active controller of this cluster does not respond".to_owned()),
+                    };
                     source.shared_status().topics_discovered_at = error.is_none().then_some(started_at);
                     last_discovery = Some((Instant::now(), settings.revision, error.is_none()));
                     source.shared_status().record_result(&source.name, "search for topics", error);

@@ -67,7 +67,10 @@ pub(super) fn discover_topics(
         let local_topic = snapshot.topic(name).map(|view| snapshot.mirrors.topics.get(&view.id));
         let blocked_reason = match (local_topic, topic_metadata) {
             (Some(Some(mirror)), _) if mirror.source == source && !mirror.phase.is_copying() => continue,
-            (Some(Some(mirror)), Ok(_)) if mirror.source == source => None,
+            (Some(Some(mirror)), _) if mirror.source == source => topic_metadata
+                .as_ref()
+                .err()
+                .map(|error| format!("the source responds with {}", error.name())),
             _ if !patterns.is_match(name) => continue,
             (_, Ok(topic_metadata)) if topic_metadata.is_internal => continue,
             (_, Err(error)) => Some(format!("the source responds with {}", error.name())),

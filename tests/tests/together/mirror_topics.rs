@@ -375,6 +375,63 @@ fn mirrors_work_with_compaction_write_caching_tiered_storage_and_a_rate_limit() 
 }
 
 #[test]
+fn changed_configs_are_copied_before_later_records_and_before_a_promotion() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("configs-bucket");
+    let source = Broker::start("configs-source");
+    let source_connection = &mut source.connect();
+    let changes = [
+        ("paused", "cleanup.policy", "delete"),
+        ("lag", "min.compaction.lag.ms", "3600000"),
+        ("tombstones", "delete.retention.ms", "999999999"),
+    ];
+    for (topic, ..) in changes {
+        create(source_connection, topic, 1, &[("cleanup.policy", "compact")]);
+    }
+    create(source_connection, "events", 1, &[]);
+    produce(source_connection, "events", 0, &["kept"]);
+    let options = super::tiered_topics::with_store(broker::Options::default(), bucket.path());
+    let mirror = start_mirror("configs", &source.address(), options);
+    let (mirror_address, mirror_connection) = (&mirror.address(), &mut mirror.connect());
+    let assert_config = |topic: &str, config: &str| {
+        let (_, text) = run_cli(mirror_address, &format!("topic describe {topic}"));
+        assert!(text.contains(config), "topic {topic} lacks {config}: {text}");
+    };
+    run_mirror_ok(mirror_address, "start old --topic .*");
+    run_mirror_ok(mirror_address, "status --wait");
+
+    // The next search for topics is 30 s away.
+    run_mirror_ok(mirror_address, "pause paused");
+    for (topic, config, value) in changes {
+        alter(source_connection, topic, &[(config, value)]);
+        let mut builder = BatchBuilder::new();
+        builder.push(now_ms(), Some(b"key"), Some(b"value"));
+        let written = source_connection.produce(topic, 0, builder.build().unwrap()).expect("a response");
+        assert_eq!(written.error, ErrorCode::None);
+    }
+    run_mirror_ok(mirror_address, "resume paused");
+    for (topic, config, value) in changes {
+        eventually("the record is copied", TIMEOUT, || list_offset(mirror_connection, topic, 0, -1).1 == 1);
+        assert_config(topic, &format!("{config}={value}"));
+    }
+
+    // A tiered topic cannot be compacted, so these configs cannot be copied.
+    eventually("tiered storage is available", TIMEOUT, || {
+        try_alter(mirror_connection, "events", &TIERED_TOPIC_CONFIGS) == 0
+    });
+    alter(source_connection, "events", &[("cleanup.policy", "compact")]);
+    eventually("the promotion names the cause", TIMEOUT, || {
+        let (code, text) = run_cli(mirror_address, "mirror promote events --timeout 5");
+        assert_eq!(code, 1, "{text}");
+        text.contains("the configs of topic events are not copied yet (")
+    });
+    run_mirror_ok(mirror_address, "pause events");
+    alter(source_connection, "events", &[("cleanup.policy", "delete"), ("retention.ms", "-1")]);
+    run_mirror_ok(mirror_address, "promote events");
+    assert_config("events", "retention.ms=-1");
+}
+
+#[test]
 fn a_promotion_of_all_topics_leaves_no_topic_and_no_group_behind() {
     let _machine = lock::machine_shared();
     let source = Broker::start("all-source");

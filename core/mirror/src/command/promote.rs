@@ -1,8 +1,8 @@
 //! `mirror promote` and `mirror failover`.
 //!
 //! ORDER: a promotion sets the topics to draining, waits until the source's producers and consumers have stopped and
-//! all records are here, waits for a round of group offsets that began after that, and only then opens the topics.
-//! An interrupted promotion leaves them draining, and can be run again.
+//! all records are here, waits for a copy of the configs and a round of group offsets that began after that, and only
+//! then opens the topics. An interrupted promotion leaves them draining, and can be run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -72,11 +72,9 @@ pub(super) fn promote(cluster: &mut ClusterClient, topics: &Topics) -> Result<Ou
         let wait_reason = wait_reason.or(consumers_reason).or_else(|| uncopied_acls_reason(&view, &selected));
         caught_up_since = caught_up_since.or(Some(Instant::now())).filter(|_| wait_reason.is_none());
         let Some(reason) = wait_reason.or_else(|| {
-            uncopied_offsets_reason(
-                &view,
-                &selected,
-                requested_at.saturating_duration_since(caught_up_since?),
-            )
+            let caught_up_for = requested_at.saturating_duration_since(caught_up_since?);
+            uncopied_offsets_reason(&view, &selected, caught_up_for)
+                .or_else(|| uncopied_configs_reason(&view, &selected, caught_up_for))
         }) else {
             bar.finish_and_clear();
             return open_for_writes(cluster, &view, &selected, topics.all, Some(&consumers));
@@ -167,6 +165,30 @@ fn blocked_reason(topic: &TopicStatus, waited_ms: u64) -> Option<String> {
         _ => Some("it is not draining"),
     };
     status::error(topic).or_else(|| status::open_transaction_reason(topic)).or(wait_reason.map(str::to_owned))
+}
+
+/// Returns why the configs of a topic may be older than `caught_up_for`.
+fn uncopied_configs_reason(
+    view: &View,
+    selected: &SelectedTopics<'_>,
+    caught_up_for: Duration,
+) -> Option<String> {
+    selected.iter().filter(|(_, topic)| !is_deleted_at_source(topic)).find_map(|(name, topic)| {
+        let reports = || view.reports(&topic.mirror.source).map(|(_, report)| report);
+        let recent = reports().find(|report| {
+            report.search_age_ms.is_some_and(|age| Duration::from_millis(age) < caught_up_for)
+        });
+        if recent.is_some_and(|report| !report.skipped.contains_key(*name)) {
+            return None;
+        }
+        let error = reports()
+            .find_map(|report| report.skipped.get(*name))
+            .or_else(|| reports().find_map(|report| report.errors.values().next()));
+        Some(format!(
+            "the configs of topic {name} are not copied yet{}",
+            error.map(|reason| format!(" ({reason})")).unwrap_or_default()
+        ))
+    })
 }
 
 /// Returns why the offsets of groups may be older than `caught_up_for`.
