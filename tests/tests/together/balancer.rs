@@ -91,6 +91,9 @@ fn the_command_does_what_the_status_suggests() {
         }
         counts(&cluster, "hot", 1).1 == 6
     });
+    let move_count =
+        |node| http::metric(&cluster.admin_address(node), "chronik_balancer_moves_total{reason=\"load\"");
+    assert!((1..=3).all(|node| move_count(node) == 0.0), "the balancer is off, but has moved a leadership");
     wait(&cluster, "the plan takes load off the busiest shard", || {
         let output = cluster.run_command("cluster rebalance --by load --dry-run --json");
         let plan: Value = output.parse().unwrap();
@@ -119,10 +122,7 @@ fn the_command_does_what_the_status_suggests() {
     }
     wait(&cluster, "node 1 leads fewer hot partitions", || counts(&cluster, "hot", 1).1 < 6);
     browser.wait_for("/balancer", "takes load off node 1");
-    assert!((1..=3).any(|node| http::metric(
-        &cluster.admin_address(node),
-        "chronik_balancer_moves_total{reason=\"load\""
-    ) > 0.0));
+    assert!((1..=3).any(|node| move_count(node) > 0.0));
     finish(&cluster, load);
 }
 
