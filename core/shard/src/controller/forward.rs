@@ -308,12 +308,8 @@ impl ControllerHost {
         let readable = self.visible_index();
         let is_due = |(sequence, forward): (&u64, &Forward)| match &forward.stage {
             Stage::Responded { index, .. } if *index <= readable => Some(*sequence),
-            // A joining node has no metadata to wait for, but a shard must not take its own for current.
-            Stage::Responded { .. }
-                if is_joining && !matches!(forward.requester, Requester::Coordinator(_)) =>
-            {
-                Some(*sequence)
-            }
+            // A joining node has no metadata to wait for, but must not take its own for current.
+            Stage::Responded { .. } if is_joining && !forward.request.is_read_barrier() => Some(*sequence),
             _ => None,
         };
         let due: Vec<u64> = self.forwards.by_sequence.iter().filter_map(is_due).collect();

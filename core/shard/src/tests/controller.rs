@@ -284,6 +284,24 @@ fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
     assert_eq!(topics(&cluster[controller]).len(), 1);
 }
 
+/// The registry and the mirrors take a topic that is unknown after a read barrier for one that does not exist.
+#[test]
+fn a_read_barrier_fails_on_a_node_that_has_yet_to_join() {
+    let mut cluster = Cluster::new();
+    cluster.create_topic(TOPIC, 1, &[]);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let node = cluster.other_running_nodes(controller)[0];
+    cluster.kill(node, true);
+    cluster.drop_filter =
+        Some(Box::new(move |_, to, message| to.0 == node && matches!(message, PeerMessage::Raft { .. })));
+    cluster.restart_wiped(node);
+    let request =
+        Request::Controller { request: Box::new(ControllerRequest::READ_BARRIER), timeout_ms: 5_000 };
+    let Reply::Controller(reply) = cluster.call(node, request) else { panic!("a controller response") };
+    assert!(cluster[node].shard.context.snapshot.topic(TOPIC).is_none());
+    assert!(matches!(*reply, ControllerReply::Refused(ResponseError::RequestTimedOut, _)), "{reply:?}");
+}
+
 /// A metadata catch-up must succeed only when this node has the metadata, because coordinators then delete
 /// the offsets of all topics that are still unknown.
 #[test]
