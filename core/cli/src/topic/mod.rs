@@ -11,6 +11,7 @@ use chronik_net_client::client::Client;
 use chronik_net_client::error::error_text;
 use chronik_net_client::requests::topic_name;
 use chronik_net_codec::ApiKey;
+use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -196,12 +197,14 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
         .with_topics(topics.iter().map(named).collect())
         .with_timeout_ms(REQUEST_TIMEOUT_MS);
     let response: DeleteTopicsResponse = brokers.client.send(ApiKey::DeleteTopics, &request)?;
-    let (mut deleted, mut rejected) = (Vec::new(), Vec::<Value>::new());
+    let (mut deleted, mut rejected, mut warnings) = (Vec::new(), Vec::<Value>::new(), Vec::new());
     for row in &response.responses {
         let name = row.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
         let is_unknown_topic = row.error_code == ResponseError::UnknownTopicOrPartition.code();
         if row.error_code == 0 {
             deleted.push(name);
+            // Other brokers send an empty message with a success.
+            warnings.extend(row.error_message.as_deref().filter(|text| !text.is_empty()));
         } else if !(is_unknown_topic && if_exists) {
             let reason = match is_unknown_topic {
                 true => "there is no such topic".to_owned(),
@@ -211,7 +214,13 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
             rejected.push(json!({ "topic": name, "reason": reason }));
         }
     }
-    let text = deleted.iter().map(|name| format!("topic {name} is deleted\n")).collect();
+    let lines = deleted.iter().map(|name| format!("topic {name} is deleted\n"));
+    let text =
+        lines.chain(warnings.iter().map(|warning| format!("warning: {}\n", printable(warning)))).collect();
     let is_ok = rejected.is_empty();
-    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": rejected }), is_ok })
+    Ok(Outcome {
+        text,
+        json: json!({ "deleted": deleted, "refused": rejected, "warnings": warnings }),
+        is_ok,
+    })
 }

@@ -10,6 +10,7 @@
 //! Reading order:
 //! - `forward.rs`: forwarding requests to the active controller
 //! - `requests.rs`: turning a request into a plan
+//! - `deletions.rs`: holding back the deletion of a topic that a running node could miss
 //! - `proposals.rs`: proposing and committing plans
 //! - `response_cache.rs`: remembered responses to requests that changed nothing
 //! - `state.rs`: applying, publishing and truncating the metadata log
@@ -27,6 +28,7 @@
 //! Metadata reads never wait for the quorum. A leader plans changes only after it has applied an entry of its
 //! own term.
 
+mod deletions;
 pub mod elections;
 pub mod formation;
 pub mod forward;
@@ -111,6 +113,7 @@ pub struct ControllerHost {
     /// Plans whose commands are not proposed yet, in order.
     unproposed_plans: VecDeque<u64>,
     inspections: BTreeMap<u64, inspections::Inspection>,
+    held_deletions: Vec<deletions::HeldDeletion>,
     /// The nodes whose empty directories were last refused, each with the partitions that need its registered one.
     waiting_directories: BTreeMap<NodeId, Vec<PartitionKey>>,
     replaced_directories: ReplacedDirectories,
@@ -169,6 +172,7 @@ impl ControllerHost {
             plans: BTreeMap::new(),
             unproposed_plans: VecDeque::new(),
             inspections: BTreeMap::new(),
+            held_deletions: Vec::new(),
             waiting_directories: BTreeMap::new(),
             replaced_directories: ReplacedDirectories::default(),
             response_cache: ResponseCache::default(),

@@ -10,6 +10,7 @@ use chronik_net_codec::tags;
 use chronik_wal::types::NodeId;
 use kafka_protocol::ResponseError;
 
+use super::deletions::warn_of_unreachable_nodes;
 use super::proposals::PlanRequester;
 use super::{ControllerHost, ControllerReply, ControllerRequest, random_uuid};
 use crate::context::ShardContext;
@@ -31,6 +32,7 @@ impl ControllerHost {
     ) {
         if self.plans.values().any(|plan| plan.has_remote_requester() && plan.requester == requester)
             || self.has_inspection_for(requester)
+            || self.held_deletions.iter().any(|held| held.requester == requester)
         {
             // This is a duplicate of a pending request.
             return;
@@ -40,7 +42,9 @@ impl ControllerHost {
         {
             return self.send_response(context, node, request_id, body);
         }
-        if request.is_read_barrier() && self.try_hold_read_barrier(requester) {
+        if request.is_read_barrier() && self.try_hold_read_barrier(requester)
+            || self.try_hold_deletion(context, (requester, id), request, timeout_ms)
+        {
             return;
         }
         match request {
@@ -99,6 +103,10 @@ impl ControllerHost {
             self.controller = previous_controller;
             (plan.commands, plan.awaited) = (Vec::new(), Vec::new());
             plan.response.fail(ResponseError::PolicyViolation);
+        } else if let ControllerReply::DeleteTopics(response) = &mut plan.response
+            && let Some(previous) = &previous_controller
+        {
+            warn_of_unreachable_nodes(context, previous.speculative_state(), response);
         }
         self.submit_plan(context, requester, plan, timeout_ms);
     }

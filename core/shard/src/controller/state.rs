@@ -208,6 +208,7 @@ impl ControllerHost {
         }
         self.publish_self_fencing(context);
         self.complete_published_forwards(context);
+        self.advance_deletions(context);
         self.propose_plans(context);
         self.serve_producer_ids(context);
         let is_image_due =

@@ -145,6 +145,8 @@ impl HealthMonitor {
         self.shards.insert(context.id, status);
         self.shards.retain(|_, _| is_clustered);
         self.check_peers(context);
+        let statuses = self.peers.values().filter_map(|peer| peer.status.as_ref());
+        context.nodes_reached_by_peers = statuses.flat_map(|status| &status.connected).copied().collect();
         self.update_local_health(context);
         for node in context.nodes_up.clone() {
             if !context.has_protocol_version_below(node, SELF_REPAIR_FROM) {
@@ -252,9 +254,7 @@ impl HealthMonitor {
         {
             self.disk_slow_ms = 0;
         }
-        let statuses = self.peers.values().filter_map(|peer| peer.status.as_ref());
-        let is_partial = statuses
-            .flat_map(|status| &status.connected)
+        let is_partial = (context.nodes_reached_by_peers.iter())
             .any(|node| self.peers.get(node).is_some_and(|peer| peer.connected_ms == 0));
         // A shard's thread itself waits for the disk when a page of its write cache faults.
         let is_stalled =

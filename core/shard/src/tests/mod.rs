@@ -8,6 +8,7 @@ mod cluster_rig;
 mod compaction;
 mod controller;
 mod creation;
+mod deletions;
 mod elections;
 mod failover;
 mod fetch;

@@ -150,7 +150,13 @@ async fn forward_change(
         ControllerReply::CreatePartitions(response) => Response::CreatePartitions(response),
         ControllerReply::AlterConfigs(response) => Response::AlterConfigs(response),
         ControllerReply::IncrementalAlterConfigs(response) => Response::IncrementalAlterConfigs(response),
-        ControllerReply::Refused(code, _) => error_response(&original, code)?,
+        ControllerReply::Refused(code, reason) => {
+            let mut response = error_response(&original, code)?;
+            if let Response::DeleteTopics(response) = &mut response {
+                response.responses.iter_mut().for_each(|row| row.error_message = Some(reason.clone().into()));
+            }
+            response
+        }
         _ => error_response(&original, ResponseError::NotController)?,
     })
 }

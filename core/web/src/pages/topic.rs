@@ -136,5 +136,7 @@ pub(super) fn delete(page_request: &mut PageRequest<'_>) -> Result<String, PageE
         .responses
         .iter()
         .try_for_each(|row| PageError::check(row.error_code, row.error_message.as_ref()))?;
-    Ok("/topics?deleted=1".to_owned())
+    let has_warning =
+        response.responses.iter().any(|row| row.error_message.as_ref().is_some_and(|text| !text.is_empty()));
+    Ok(format!("/topics?deleted=1{}", if has_warning { "&unreachable=1" } else { "" }))
 }

@@ -66,6 +66,12 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
     };
     let body = html! {
         @if page_request.params.has("deleted") { (success_notice("The topic was deleted.")) }
+        @if page_request.params.has("unreachable") {
+            p.banner.warn role="status" {
+                "A node of that topic is unreachable. If it runs but is cut off, it still accepts records for the topic, and "
+                "discards them later: stop it before you create a topic with the same name."
+            }
+        }
         (filter_form(&page_request.params, "Topic name", &options))
         @if topic_count > 0 {
             (table("Topics", &["Name", "State", "#Partitions", "#Replicas", "#Records", "#On disk", "#Traffic"], &rows))
