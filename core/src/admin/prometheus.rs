@@ -344,7 +344,7 @@ fn compaction(families: &mut Families, view: &NodeView) {
     add_per_shard(families, view, |metrics| &metrics.compacted_bytes);
     families.gauge(
         "chronik_uncompactable_partitions",
-        "Partitions that cannot be compacted because of an unreadable batch. The server log names the batch.",
+        "Partitions that cannot be compacted, for example because of an unreadable batch. The server log has the reason.",
     );
     add_per_shard(families, view, |metrics| &metrics.uncompactable_partitions);
     families.gauge("chronik_uncompactable_bytes", "Size of the partition logs that cannot be compacted.");

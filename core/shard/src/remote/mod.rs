@@ -231,7 +231,11 @@ impl ShardContext {
     /// Returns whether a partition's new records go to the store.
     pub(crate) fn is_upload_enabled(&self, partition: &Partition) -> bool {
         let tiering = &partition.config.tiering;
-        (tiering.is_enabled && !tiering.is_copy_disabled) || self.is_backup_enabled(partition)
+        // A compacted partition that still reads from the store gets no new backup, so its objects must stay complete.
+        let keeps_objects =
+            partition.is_compacted() && partition.depends_on_store() && !tiering.deletes_on_disable;
+        ((tiering.is_enabled || keeps_objects) && !tiering.is_copy_disabled)
+            || self.is_backup_enabled(partition)
     }
 
     /// Returns whether a restore could bring back records of a partition.

@@ -49,6 +49,8 @@ pub(super) struct Compactor {
     next_checkpoint: Option<(WalWriteNumber, BTreeMap<RaftGroupId, KafkaOffset>)>,
     /// Partitions with a batch that cannot be compacted, and their bytes.
     uncompactable: BTreeMap<RaftGroupId, u64>,
+    /// Partitions whose oldest records stay only in the object store, and their local bytes.
+    partly_tiered: BTreeMap<RaftGroupId, u64>,
     /// Partitions to compact whatever their dirty ratio, because the repair of another replica waits for that.
     requested: BTreeSet<RaftGroupId>,
     /// For partitions that this shard leads: each other replica's compacted offset, and the term in which it
@@ -130,6 +132,7 @@ impl Storage {
         let groups: Vec<RaftGroupId> =
             context.partitions.iter().filter(|(_, p)| p.is_compacted()).map(|(g, _)| *g).collect();
         groups.iter().for_each(|group| self.report_compacted(context, *group));
+        self.report_partly_tiered(context, &groups);
         if self.compactor.round.is_some() {
             return;
         }
@@ -138,6 +141,8 @@ impl Storage {
         for group in groups {
             let Some(partition) = context.partitions.get(&group) else { continue };
             if self.deletions.blocks_writes(group)
+                // Objects are not compacted, so they need the local tombstones and transaction markers.
+                || partition.depends_on_store()
                 || self.compactor.uncompactable.contains_key(&group)
                 || self.repairs.has_corrupt_segment(group)
             {
@@ -355,10 +360,31 @@ impl Storage {
         }
     }
 
+    /// Reports those of the compacted partitions that wait for a deletion of their objects which is no longer allowed.
+    fn report_partly_tiered(&mut self, context: &ShardContext, groups: &[RaftGroupId]) {
+        let known = std::mem::take(&mut self.compactor.partly_tiered);
+        let partitions = groups.iter().filter_map(|group| context.partitions.get(group));
+        for partition in
+            partitions.filter(|one| one.depends_on_store() && !one.config.tiering.deletes_on_disable)
+        {
+            self.compactor.partly_tiered.insert(partition.group, partition.files.bytes());
+            if !known.contains_key(&partition.group) {
+                tracing::warn!(
+                    topic = &*partition.name.topic,
+                    partition = partition.name.index,
+                    "a partition is not compacted, because its oldest records are only in the object store; to delete them, set \
+                     remote.log.delete.on.disable=true"
+                );
+            }
+        }
+        self.update_uncompactable_metrics(context);
+    }
+
     fn update_uncompactable_metrics(&self, context: &ShardContext) {
-        let bytes = self.compactor.uncompactable.values().sum();
-        context.metrics.uncompactable_partitions.set(self.compactor.uncompactable.len() as u64);
-        context.metrics.uncompactable_bytes.set(bytes);
+        let all =
+            BTreeMap::from_iter(self.compactor.uncompactable.iter().chain(&self.compactor.partly_tiered));
+        context.metrics.uncompactable_partitions.set(all.len() as u64);
+        context.metrics.uncompactable_bytes.set(all.into_values().sum());
     }
 
     /// Drops the compaction state of a partition that was removed from this shard.

@@ -118,6 +118,70 @@ fn no_log_is_written_that_an_older_node_cannot_read() {
     assert!(!compacts(&older, "orders"));
 }
 
+fn rig_with_store(configs: &[(&str, &str)]) -> (Rig, RaftGroupId) {
+    let mut rig = Rig::with_setup(super::tiering::tiered_setup());
+    rig.advance(2_000);
+    let group = rig.create_topic(TOPIC, 1, &[&COMPACTED_CONFIGS[1..], configs].concat());
+    (rig, group)
+}
+
+fn write_and_wait(rig: &mut Rig, group: RaftGroupId, record: (&str, Option<&str>), wait_ms: u64) {
+    assert_eq!(rig.produce(group, keyed_batch(&[record], rig.now.wall_ms)).error, ErrorCode::None);
+    rig.advance(wait_ms);
+}
+
+/// Returns the offsets of a key that a consumer gets, from the object store too.
+fn served_offsets(rig: &mut Rig, group: RaftGroupId, key: &str) -> Vec<i64> {
+    let [start, end] = [-2, -1].map(|timestamp| rig.list_offset(group, timestamp).offset.0);
+    let fetch = |offset: i64| {
+        let wait_ms = if offset < end { 500 } else { 0 };
+        rig.fetch_slice(fetch_slice_of(&[(group, offset.max(start))], wait_ms)).remove(0)
+    };
+    offsets_of(&consume_all(fetch), key)
+}
+
+#[test]
+fn a_tombstone_stays_while_the_object_store_serves_an_older_value() {
+    let (mut rig, group) =
+        rig_with_store(&[("remote.storage.enable", "true"), ("local.retention.bytes", "1")]);
+    write_and_wait(&mut rig, group, ("gone", Some("old")), 1_000);
+    write_and_wait(&mut rig, group, ("other", Some("value")), 10_000);
+    rig.set_config("local.retention.bytes", "-1");
+    write_and_wait(&mut rig, group, ("gone", None), 1_000);
+
+    // The permission is withdrawn before the leader has deleted the objects.
+    rig.set_config("remote.log.delete.on.disable", "true");
+    rig.set_config("remote.storage.enable", "false");
+    rig.set_config("remote.log.delete.on.disable", "false");
+    rig.set_config("cleanup.policy", "compact");
+    (0..10).for_each(|_| write_and_wait(&mut rig, group, ("other", Some("value")), ROUND_MS));
+    assert_eq!(served_offsets(&mut rig, group, "gone"), [0, 2]);
+    assert_eq!(rig.shard.context.metrics.uncompactable_partitions.get(), 1);
+    let partition = &rig.shard.context.partitions[&group];
+    assert_eq!(partition.objects().map(|list| list.end()), Some(partition.high_watermark));
+
+    rig.set_config("remote.log.delete.on.disable", "true");
+    (0..10).for_each(|_| write_and_wait(&mut rig, group, ("other", Some("value")), ROUND_MS));
+    assert_eq!(served_offsets(&mut rig, group, "gone"), NO_OFFSETS);
+    assert_eq!(rig.shard.context.metrics.uncompactable_partitions.get(), 0);
+}
+
+#[test]
+fn a_backup_that_has_a_deleted_key_does_not_become_the_tier() {
+    let (mut rig, group) = rig_with_store(&[("cleanup.policy", "compact")]);
+    write_and_wait(&mut rig, group, ("gone", Some("old")), 10_000);
+    write_and_wait(&mut rig, group, ("gone", None), 10_000);
+    (0..10).for_each(|_| write_and_wait(&mut rig, group, ("other", Some("value")), ROUND_MS));
+    assert_eq!(served_offsets(&mut rig, group, "gone"), NO_OFFSETS);
+
+    rig.set_config("cleanup.policy", "delete");
+    rig.set_config("remote.storage.enable", "true");
+    rig.set_config("local.retention.bytes", "1");
+    write_and_wait(&mut rig, group, ("other", Some("value")), ROUND_MS);
+    assert!(rig.shard.context.partitions[&group].depends_on_store());
+    assert_eq!(served_offsets(&mut rig, group, "gone"), NO_OFFSETS);
+}
+
 #[test]
 fn compaction_keeps_the_newest_record_of_each_key() {
     let mut rig = Rig::new();

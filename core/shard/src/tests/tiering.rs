@@ -93,7 +93,7 @@ fn name_of(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-fn tiered_setup() -> Setup {
+pub(super) fn tiered_setup() -> Setup {
     let mut setup = Setup::default();
     setup.limits.tiering = Some(TieringLimits {
         object_bytes: 256 << 10,
