@@ -106,7 +106,7 @@ impl Shard {
             if !matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
                 continue;
             }
-            if context.pause.is_metadata_stale() {
+            if context.metadata_guard.is_metadata_stale() {
                 add(
                     Kind::PartitionsOffline,
                     group,

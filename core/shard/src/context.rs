@@ -30,9 +30,9 @@ use super::events::{Event, Job, JobId, JobOwner, Outputs, ShardLimits, Timer};
 use super::fitness::ClusterHealth;
 use super::memory::MemoryUse;
 use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
+use super::metadata_guard::MetadataGuard;
 use super::open::CorruptReplica;
 use super::partition::{Partition, Waiter, WaiterKind};
-use super::pause::PauseGuard;
 use super::remote::Remote;
 use super::replication::{LogStarts, replaced_replicas};
 use super::shutdown::Stopping;
@@ -94,7 +94,7 @@ pub(crate) struct ShardContext {
     /// The subset of `nodes_up` that runs an older chronik version ([`super::Event::OlderNode`]).
     pub(super) older_protocol_versions: BTreeMap<NodeId, u16>,
     pub(super) health: Arc<ClusterHealth>,
-    pub(super) pause: PauseGuard,
+    pub(super) metadata_guard: MetadataGuard,
     pub(super) step_changes: StepChanges,
     pub(super) memory: MemoryUse,
     pub(super) disk_space: DiskSpace,

@@ -14,6 +14,7 @@
 //! | `coordinators/` | consumer groups and transactions on the partitions that this shard leads |
 //! | `shares/` | records acquired by share group members on the partitions that this shard leads |
 //! | `creation.rs` | creating new partitions, a few at a time |
+//! | `metadata_guard.rs` | holding back writes and deletions while the metadata may be outdated |
 //! | `recovery.rs` | continuing a partition that has lost its majority from the local replica |
 //! | `watermarks.rs` | shard 0 only: high watermark requests to leaders on other nodes, for group lag |
 //! | `controller/` | shard 0 only: the metadata quorum |
@@ -52,7 +53,7 @@ pub mod message;
 pub use chronik_core_shard_metrics as metrics;
 pub mod open;
 pub use chronik_core_shard_partition as partition;
-mod pause;
+mod metadata_guard;
 mod recovery;
 mod remote;
 pub mod replication;
@@ -230,7 +231,8 @@ impl Shard {
         }
         match request {
             Request::Group { partition, .. } | Request::Transaction { partition, .. }
-                if self.context.pause.is_metadata_stale() && self.context.leader_term(partition).is_ok() =>
+                if self.context.metadata_guard.is_metadata_stale()
+                    && self.context.leader_term(partition).is_ok() =>
             {
                 self.context.reply(call, Reply::Unavailable)
             }
@@ -432,7 +434,8 @@ impl Shard {
         if group == RaftGroupId::METADATA {
             self.with_controller(|host, context| host.check_peer_ids(context.node, from, &message));
         }
-        if self.context.driver.is_expired(group, &message) || self.context.pause.ignores(from, group) {
+        if self.context.driver.is_expired(group, &message) || self.context.metadata_guard.ignores(from, group)
+        {
             return;
         }
         if self.replication.is_not_known_yet(&self.context, group) {
@@ -455,7 +458,7 @@ impl Shard {
     /// Handles a node becoming reachable.
     fn node_up(&mut self, node: NodeId) {
         if self.context.limits.tiering.is_some() && self.context.is_cut_off() {
-            self.context.pause.suspect_missed_recovery();
+            self.context.metadata_guard.suspect_missed_recovery();
         }
         self.replication.node_up(&mut self.context, node);
         self.health.connection_changed(&mut self.context, node);

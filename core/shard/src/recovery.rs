@@ -2,7 +2,7 @@
 //! describes itself to the controller, and continues as the only voter if it is chosen. Runs on every shard.
 //!
 //! Invariants:
-//! - From its description until the outcome is known, a replica ignores the nodes that the recovery may give up (`pause.rs`).
+//! - From its description until the outcome is known, a replica ignores the nodes that the recovery may give up (`metadata_guard.rs`).
 //! - Once the metadata has the recovery, the earlier replicas exchange no message and serve no client.
 //! - They keep their files until the recovered replica leads and is verified, because another of them may have to be
 //!   chosen, or to repair it. The intact ones keep them until it has also been copied, and permanently if it may be compacted.
@@ -185,7 +185,7 @@ impl Shard {
             ReplicaMessage::Describe { .. } if !self.context.is_registered(&self.context.snapshot) => {}
             ReplicaMessage::Describe { inspection, without, absent } => {
                 let context = &mut self.context;
-                context.pause.await_recovery_without(group, &absent);
+                context.metadata_guard.await_recovery_without(group, &absent);
                 if let Some((node, broker)) =
                     without.and_then(|node| context.snapshot.brokers.get_key_value(&node))
                 {

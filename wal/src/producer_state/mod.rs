@@ -480,6 +480,16 @@ impl ProducerTable {
         self.producers.iter().filter_map(|(id, producer)| Some((*id, producer.offsets().min()?))).collect()
     }
 
+    /// Returns whether [`Self::expire`] would remove a producer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_expired(&self, wall_ms: i64) -> bool {
+        self.producers.values().any(|producer| {
+            !producer.is_exempt_from_expiry()
+                && wall_ms.saturating_sub(producer.applied_wall_ms) >= self.limits.expiration_ms
+        })
+    }
+
     /// Removes the producers that have been idle for `producer.id.expiration.ms`, and returns their number.
     /// Call this about every ten minutes.
     pub fn expire(&mut self, wall_ms: i64) -> usize {

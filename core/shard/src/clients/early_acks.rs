@@ -30,6 +30,10 @@ impl ClientRequests {
         }
         let (has_acks_all_waiters, has_local_waiters) =
             (!partition.waiters.is_empty(), !partition.local_waiters.is_empty());
+        // Otherwise `write.caching` may have been turned off.
+        if !context.follows_controller() {
+            return;
+        }
         let voter_count = context.voter_count(group);
         let local_cached_index = context.wal.last_cached_index(group, term).unwrap_or_default();
         let all_cached_index = match has_acks_all_waiters && context.required_in_sync(group) <= voter_count {

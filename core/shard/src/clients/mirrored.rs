@@ -92,10 +92,9 @@ fn position(context: &mut ShardContext, query: &MirrorQuery) -> Option<MirrorPos
         && start > position.log_start
         && !partition.trimming
         && context.is_mirroring_in_term(query.group, term)
-        && context.try_confirm_settings()
     {
-        context.partitions.get_mut(&query.group)?.trimming = true;
-        context.propose_log_start_without_waiter(query.group, start);
+        // The next query repeats a start that has to wait.
+        _ = context.try_trim_by_settings(query.group, start);
     }
     Some(position)
 }

@@ -228,7 +228,7 @@ impl ClientRequests {
             Ok(term) => term,
             Err(outcome) => return Some(outcome),
         };
-        if context.pause.is_metadata_stale() {
+        if context.metadata_guard.is_metadata_stale() {
             context.expect_sequence_gaps(item.group);
             return Some(context.not_leader_outcome(item.group));
         }

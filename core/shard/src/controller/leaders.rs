@@ -226,7 +226,7 @@ impl ControllerHost {
         self.schedule_periodic_tasks(context, 0);
     }
 
-    /// Returns a node that has fallen silent so recently that, if it is only paused, it would not notice (`pause.rs`).
+    /// Returns a node that has fallen silent so recently that, if it is only paused, it would not notice (`metadata_guard.rs`).
     pub(super) fn recently_silent_node(&self, context: &ShardContext) -> Option<NodeId> {
         let fenced = &self.builder.current().fenced;
         let mut announcers = self.leaders.last_announcement_ms.keys().copied();

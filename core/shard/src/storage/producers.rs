@@ -165,6 +165,14 @@ fn encode_start_state_to_fit(
     data
 }
 
+/// Returns whether a partition's expired producers must stay until `producer.id.expiration.ms` is confirmed.
+/// At a producer limit they never wait, because new producers need their slots.
+pub(super) fn must_delay_expiry(context: &mut ShardContext, group: RaftGroupId) -> bool {
+    let Some(partition) = context.partitions.get(&group) else { return false };
+    let can_wait = partition.producers.has_expired(context.now.wall_ms) && !partition.producers.is_full();
+    can_wait && !context.is_at_producer_limit() && !context.try_confirm_settings()
+}
+
 /// Removes the expired producers of a partition. If a producer limit is reached, also evicts producers by the
 /// timestamp of their last record, as Kafka would.
 pub(super) fn expire_producers(context: &mut ShardContext, group: RaftGroupId) {

@@ -6,7 +6,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::Storage;
 use super::direct_write_region::trim_pool;
-use super::producers::expire_producers;
+use super::producers::{expire_producers, must_delay_expiry};
 use crate::context::ShardContext;
 use crate::{Job, JobOwner};
 
@@ -57,10 +57,20 @@ impl Storage {
         }
         (self.last_retention_check_ms, self.is_retention_waiting) = (now_ms, false);
         for group in Vec::from_iter(context.partitions.keys().copied()) {
-            expire_producers(context, group);
+            if must_delay_expiry(context, group) {
+                self.is_retention_waiting = true;
+            } else {
+                expire_producers(context, group);
+            }
             match retained_start(context, group) {
-                Some(start) if context.try_confirm_settings() => {
-                    delete_segments_before(context, group, start)
+                Some(start) if context.try_trim_by_settings(group, start) => {
+                    let name = &context.partitions[&group].name;
+                    tracing::info!(
+                        topic = &*name.topic,
+                        partition = name.index,
+                        log_start = start.0,
+                        "deleting old segments because of retention"
+                    );
                 }
                 Some(_) => self.is_retention_waiting = true,
                 None => {}
@@ -98,16 +108,4 @@ fn retained_start(context: &ShardContext, group: RaftGroupId) -> Option<KafkaOff
         partition.high_watermark,
     );
     candidate.filter(|start| *start > partition.log_start)
-}
-
-fn delete_segments_before(context: &mut ShardContext, group: RaftGroupId, start: KafkaOffset) {
-    let Some(partition) = context.partitions.get_mut(&group) else { return };
-    partition.trimming = true;
-    tracing::info!(
-        topic = &*partition.name.topic,
-        partition = partition.name.index,
-        log_start = start.0,
-        "deleting old segments because of retention"
-    );
-    context.propose_log_start_without_waiter(group, start);
 }

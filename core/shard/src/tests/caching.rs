@@ -74,6 +74,31 @@ fn acks_all_needs_every_voter_and_acks_1_the_leader() {
 }
 
 #[test]
+fn a_leader_that_is_cut_off_from_the_controller_syncs_before_it_acknowledges() {
+    let (mut cluster, group, _) = cluster_with_one_record(&[CACHING_ON]);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let node = cluster.other_running_nodes(controller)[0];
+    reassign(&mut cluster, &[node]);
+    cluster.advance(10_000);
+    let is_early = |cluster: &mut Cluster| {
+        assert_eq!(cluster.produce(node, group, small_batch(), Acks::All).error, ErrorCode::None);
+        cluster.advance(5);
+        set_disks_stalled(cluster, true);
+        let is_early =
+            [Acks::All, Acks::Leader].map(|acks| try_produce_immediately(cluster, node, group, acks));
+        set_disks_stalled(cluster, false);
+        is_early
+    };
+    assert_eq!(is_early(&mut cluster), [true; 2]);
+
+    cluster.cut(controller, node);
+    cluster[node].handle(crate::Event::NodeDown { node: NodeId(controller), refused: false });
+    cluster.admin(set_config_request("write.caching", "false"));
+    assert!(cluster[node].shard.context.partitions[&group].write_caching_ms().is_some());
+    assert_eq!(is_early(&mut cluster), [false; 2]);
+}
+
+#[test]
 fn flush_ms_and_flush_messages_bound_what_can_be_lost() {
     for (config, window_ms) in [(CACHING_ON, 100), (("flush.ms", "20"), 20), (("flush.ms", "60000"), 100)] {
         let (mut cluster, group, leader) =

@@ -320,7 +320,7 @@ impl OwnershipCheck {
         let recorded_generation = context.remote.budgets.recorded_generation.load(Ordering::Relaxed);
         // Each recovery begins a generation, so this one may belong to a recovery that the local metadata lacks.
         if self.claim.generation > ownership.generation.max(recorded_generation) {
-            context.pause.suspect_missed_recovery();
+            context.metadata_guard.suspect_missed_recovery();
         }
         let should_log = self.claim.rolled_back_ms > ownership.rolled_back_ms;
         ownership.generation = ownership.generation.max(self.claim.generation);

@@ -209,7 +209,7 @@ impl Tiering {
 
     fn run_leader_tasks(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         // The partition may have been recovered elsewhere, where its offsets and objects now hold other records.
-        if context.pause.is_metadata_stale() {
+        if context.metadata_guard.is_metadata_stale() {
             return;
         }
         let term = match (context.driver.leadership(group), context.partitions.get(&group)) {

@@ -234,21 +234,18 @@ impl Retention {
             partition.files.retention_candidate(local_bytes, local_ms, wall_ms, partition.high_watermark);
         let start: KafkaOffset = start.max(local.unwrap_or_default()).min(partition.high_watermark);
         if start > partition.log_start {
-            if !context.try_confirm_settings() {
+            if !context.try_trim_by_settings(group, start) {
                 // Otherwise the next call would not look for the expired objects before it.
                 self.oldest_object = None;
                 return Err(RemoteReadError::Loading);
             }
-            let Some(partition) = context.partitions.get_mut(&group) else { return result };
-            partition.trimming = true;
-            let (topic, partition) = (&*partition.name.topic, partition.name.index);
+            let name = &context.partitions[&group].name;
             tracing::info!(
-                topic,
-                partition,
+                topic = &*name.topic,
+                partition = name.index,
                 log_start = start.0,
                 "deleting old objects because of retention"
             );
-            context.propose_log_start_without_waiter(group, start);
         }
         result
     }

@@ -1,6 +1,6 @@
-//! Keeps a shard from accepting writes after a long pause, until its metadata is current (core/docs/safety.md, rule 22).
-//! Runs on every shard.
+//! Keeps a shard from acting on metadata that may be outdated. Runs on every shard.
 //!
+//! After a long pause, a shard accepts no writes until its metadata is current (core/docs/safety.md, rule 22).
 //! The other nodes may have given this one up meanwhile, and recovered its partitions. Raft cannot reveal that to a sole
 //! voter, or to a majority that was paused together. A node that was only cut off keeps accepting writes, but leaves the
 //! object store alone in the same way, because the recovered partitions reuse its offsets there (rule 37).
@@ -16,7 +16,7 @@
 use std::collections::BTreeSet;
 
 use chronik_wal::planted::InternalBug;
-use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
 
 use crate::Shard;
 use crate::context::ShardContext;
@@ -30,7 +30,7 @@ const PAUSE_MS: u64 = 2_500;
 const SETTINGS_VALID_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct PauseGuard {
+pub(crate) struct MetadataGuard {
     last_active_ms: Option<u64>,
     is_metadata_stale: bool,
     /// Whether the metadata must be refreshed before the store is changed. Implied by `is_metadata_stale`.
@@ -46,7 +46,7 @@ pub(crate) struct PauseGuard {
     ignored_replicas: BTreeSet<(RaftGroupId, NodeId)>,
 }
 
-impl PauseGuard {
+impl MetadataGuard {
     /// Returns whether the shard has yet to learn what changed while it was paused.
     #[inline]
     pub(crate) fn is_metadata_stale(&self) -> bool {
@@ -80,9 +80,31 @@ impl ShardContext {
         if self.snapshot.brokers.len() < 2 || InternalBug::OutdatedSettingsApplied.is_planted() {
             return true;
         }
-        let remaining_ms = self.pause.settings_valid_until_ms.saturating_sub(self.now.mono_ms);
-        self.pause.needs_settings |= remaining_ms < SETTINGS_VALID_MS / 2;
-        remaining_ms > 0 && !self.pause.is_metadata_stale
+        let remaining_ms = self.metadata_guard.settings_valid_until_ms.saturating_sub(self.now.mono_ms);
+        self.metadata_guard.needs_settings |= remaining_ms < SETTINGS_VALID_MS / 2;
+        remaining_ms > 0 && !self.metadata_guard.is_metadata_stale
+    }
+
+    /// Proposes a log start that follows from the settings, if they are current. Otherwise returns false, and the caller must
+    /// try again.
+    #[must_use]
+    pub(crate) fn try_trim_by_settings(&mut self, group: RaftGroupId, start: KafkaOffset) -> bool {
+        if !self.try_confirm_settings() {
+            return false;
+        }
+        if let Some(partition) = self.partitions.get_mut(&group) {
+            partition.trimming = true;
+            self.propose_log_start_without_waiter(group, start);
+        }
+        true
+    }
+
+    /// Returns whether this shard reaches the last active controller that it knows of, and a majority of all nodes.
+    #[inline]
+    pub(crate) fn follows_controller(&self) -> bool {
+        let is_reached = |node| node == self.node || self.nodes_up.contains(&node);
+        self.snapshot.brokers.len() < 2
+            || self.snapshot.controller.is_some_and(is_reached) && !self.is_cut_off()
     }
 
     /// Returns whether this shard reaches no majority of all nodes.
@@ -95,7 +117,7 @@ impl ShardContext {
 
     /// Returns whether a recovery that this shard does not know of may have given this node up.
     pub(crate) fn may_have_been_given_up(&self) -> bool {
-        self.pause.may_have_missed_recovery || self.is_cut_off()
+        self.metadata_guard.may_have_missed_recovery || self.is_cut_off()
     }
 }
 
@@ -104,7 +126,7 @@ impl Shard {
     #[inline]
     pub(crate) fn detect_pause(&mut self) {
         let now_ms = self.context.now.mono_ms;
-        let last_ms = self.context.pause.last_active_ms.replace(now_ms).unwrap_or(now_ms);
+        let last_ms = self.context.metadata_guard.last_active_ms.replace(now_ms).unwrap_or(now_ms);
         if now_ms >= last_ms + PAUSE_MS {
             self.on_pause(now_ms - last_ms);
         }
@@ -122,19 +144,19 @@ impl Shard {
                 "this node was paused, and accepts writes again once it has reached the active controller"
             );
         }
-        context.pause.is_metadata_stale = true;
-        context.pause.suspect_missed_recovery();
+        context.metadata_guard.is_metadata_stale = true;
+        context.metadata_guard.suspect_missed_recovery();
         self.refresh_outdated_metadata();
     }
 
     /// Requests the current metadata if it is needed, and no request is in flight.
     pub(crate) fn refresh_outdated_metadata(&mut self) {
         let context = &mut self.context;
-        let is_needed =
-            std::mem::take(&mut context.pause.needs_settings) || context.pause.may_have_missed_recovery;
-        if is_needed && context.pause.request.is_none() {
+        let is_needed = std::mem::take(&mut context.metadata_guard.needs_settings)
+            || context.metadata_guard.may_have_missed_recovery;
+        if is_needed && context.metadata_guard.request.is_none() {
             let number = context.allocate_number();
-            context.pause.request = Some((number, context.now.mono_ms));
+            context.metadata_guard.request = Some((number, context.now.mono_ms));
             let wait = MetadataWait { shard: context.id, group: RaftGroupId::METADATA, number };
             self.request_metadata(wait);
         }
@@ -142,19 +164,19 @@ impl Shard {
 
     /// Handles the end of any metadata request. A failed one is repeated by the periodic tasks.
     pub(crate) fn on_metadata_request_done(&mut self, wait: MetadataWait, is_current: bool) {
-        let pause = &mut self.context.pause;
-        let Some((_, began_ms)) = pause.request.take_if(|(number, _)| *number == wait.number) else { return };
+        let guard = &mut self.context.metadata_guard;
+        let Some((_, began_ms)) = guard.request.take_if(|(number, _)| *number == wait.number) else { return };
         if is_current {
-            (pause.may_have_missed_recovery, pause.is_metadata_stale) = (false, false);
-            pause.ignored_replicas.clear();
-            (pause.settings_valid_until_ms, pause.has_warned) = (began_ms + SETTINGS_VALID_MS, false);
-        } else if !pause.may_have_missed_recovery && !std::mem::replace(&mut pause.has_warned, true) {
+            (guard.may_have_missed_recovery, guard.is_metadata_stale) = (false, false);
+            guard.ignored_replicas.clear();
+            (guard.settings_valid_until_ms, guard.has_warned) = (began_ms + SETTINGS_VALID_MS, false);
+        } else if !guard.may_have_missed_recovery && !std::mem::replace(&mut guard.has_warned, true) {
             tracing::warn!(
                 shard = wait.shard.0,
-                "retention and compaction wait until the active controller has confirmed their settings"
+                "retention, compaction and producer expiry wait until the active controller has confirmed their settings"
             );
         }
-        if pause.is_metadata_stale {
+        if guard.is_metadata_stale {
             // A replica that was not paused can accept records without a controller.
             let context = &mut self.context;
             for group in Vec::from_iter(context.partitions.keys().copied()) {
