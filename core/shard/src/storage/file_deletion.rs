@@ -150,7 +150,11 @@ impl Storage {
             return None;
         }
         let partition = context.partitions.get(&group)?;
-        let start = partition.files.log_start_after_drop(partition.deletable_below())?;
+        let mut start = partition.files.log_start_after_drop(partition.deletable_below())?;
+        // If the topic was compacted, its objects may have old values whose tombstones are only in later objects.
+        if (partition.local_start()..partition.compacted_everywhere).contains(&start.base_offset) {
+            start = partition.files.log_start_after_drop(partition.local_start())?;
+        }
         // Raft's log start offset cannot be below the first entry, even if Kafka's is.
         Some(LogStart { offset: partition.local_start().max(start.base_offset), ..start })
     }

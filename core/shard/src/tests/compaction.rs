@@ -167,19 +167,23 @@ fn a_tombstone_stays_while_the_object_store_serves_an_older_value() {
 }
 
 #[test]
-fn a_backup_that_has_a_deleted_key_does_not_become_the_tier() {
-    let (mut rig, group) = rig_with_store(&[("cleanup.policy", "compact")]);
+fn a_backup_that_becomes_the_tier_serves_no_old_value_without_its_tombstone() {
+    let (mut rig, group) = rig_with_store(&[("cleanup.policy", "compact"), ("segment.bytes", "1048576")]);
     write_and_wait(&mut rig, group, ("gone", Some("old")), 10_000);
+    let filler = "x".repeat(60_000);
+    (1..=60).for_each(|key| write_and_wait(&mut rig, group, (&key.to_string(), Some(&filler)), 0));
     write_and_wait(&mut rig, group, ("gone", None), 10_000);
-    (0..10).for_each(|_| write_and_wait(&mut rig, group, ("other", Some("value")), ROUND_MS));
+    (0..15).for_each(|_| write_and_wait(&mut rig, group, ("other", Some(&filler)), ROUND_MS));
     assert_eq!(served_offsets(&mut rig, group, "gone"), NO_OFFSETS);
 
     rig.set_config("cleanup.policy", "delete");
     rig.set_config("remote.storage.enable", "true");
-    rig.set_config("local.retention.bytes", "1");
-    write_and_wait(&mut rig, group, ("other", Some("value")), ROUND_MS);
-    assert!(rig.shard.context.partitions[&group].depends_on_store());
-    assert_eq!(served_offsets(&mut rig, group, "gone"), NO_OFFSETS);
+    for (local_bytes, expected) in [("2000000", &[][..]), ("1", &[0, 61])] {
+        rig.set_config("local.retention.bytes", local_bytes);
+        (0..2).for_each(|_| write_and_wait(&mut rig, group, ("other", Some("value")), ROUND_MS));
+        assert!(rig.shard.context.partitions[&group].depends_on_store());
+        assert_eq!(served_offsets(&mut rig, group, "gone"), expected, "{local_bytes}");
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! a whole row of the object list needs no request to the store, so retention continues while the store is
 //! down.
 
-use chronik_wal::entry::{EntryKind, LogEntry};
+use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{ObjectId, ObjectList, Row, TieredChange};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
@@ -59,8 +59,6 @@ pub(super) struct Retention {
     oldest_object: Option<Row>,
     /// The newest object of a compacted partition's backup that is missing from the store.
     lost_object_id: ObjectId,
-    /// The [`Partition::compacted_everywhere`] of which it is known that all listed objects were uploaded after it.
-    uploaded_after_compaction_to: KafkaOffset,
     pub(super) shared_store: SharedStoreCheck,
 }
 
@@ -83,32 +81,6 @@ impl Retention {
     /// Makes the backup of a compacted partition begin again.
     pub(super) fn on_object_lost(&mut self, id: ObjectId) {
         self.lost_object_id = id;
-    }
-
-    /// Returns whether a tiered partition lists objects from the time when it was compacted. They may have values whose
-    /// tombstones have left the disks, so they must be uploaded again before they replace segments.
-    fn lists_former_backup(
-        &mut self,
-        context: &ShardContext,
-        partition: &Partition,
-        list: &ObjectList,
-    ) -> bool {
-        let compacted = partition.compacted_everywhere;
-        if !partition.config.tiering.is_enabled
-            || partition.depends_on_store()
-            || compacted <= partition.log_start.max(self.uploaded_after_compaction_to)
-        {
-            return false;
-        }
-        let is_outdated = |was_outdated, entry: &LogEntry| match entry.tiered().map(|entry| entry.change) {
-            Some(TieredChange::Clear(id)) if id == list.cleared() => false,
-            _ => was_outdated || entry.kind == EntryKind::CompactedTo,
-        };
-        let is_outdated = context.applied_entries(partition).fold(false, is_outdated);
-        if !is_outdated {
-            self.uploaded_after_compaction_to = compacted;
-        }
-        is_outdated
     }
 
     /// Returns the bytes of the partition's objects that have not expired.
@@ -145,13 +117,14 @@ impl Retention {
         let is_newly_confirmed = has_no_pending_proposal && self.shared_store.take_new_confirmation();
         let is_local_check_due = self.local_check_at_ms <= now_ms || should_free_disk || is_newly_confirmed;
         let change = if must_clear(context, partition, list)
-            || self.lists_former_backup(context, partition, list)
             || (self.lost_object_id > list.cleared() && context.is_backup_enabled(partition))
         {
             let is_metadata_current = context.snapshot.index >= list.metadata_index();
             is_metadata_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
         } else if config.is_enabled && unrepairable_below.is_some() {
-            unrepairable_below.map(TieredChange::LocalStart)
+            // Replicas delete the segments that were once compacted only all together.
+            let end = |end| if end < partition.compacted_everywhere { list.end() } else { end };
+            unrepairable_below.map(end).map(TieredChange::LocalStart)
         } else if config.is_enabled && is_local_check_due {
             self.local_check_at_ms = next_check_ms;
             let bytes = if should_free_disk { 0 } else { config.local_retention_bytes };
