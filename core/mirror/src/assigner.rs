@@ -22,6 +22,9 @@ use super::{Source, fetcher, spawn};
 /// Interval between Metadata requests, and the interval while a topic is draining or a request has failed.
 const REFRESH_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
 
+/// Interval between two checks that the broker which provides the metadata is not cut off from the others.
+const BROKER_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
 const TOPIC_RECREATED_ERROR: &str = "the topic was deleted and created again at the source";
 
 /// A partition of a mirror topic that this node leads.
@@ -52,8 +55,13 @@ impl MirrorPartition {
                 why = reason,
                 "a mirror topic has failed"
             );
-            // If this is lost, the next attempt to copy finds the same defect.
-            drop(source.local.change_mirrors(&MirrorRequest::Fail { topic: self.topic_id, why: reason }));
+            // The next attempt to copy may not find the defect, because a source that has lost records grows again.
+            let request = MirrorRequest::Fail { topic: self.topic_id, why: reason };
+            while source.local.change_mirrors(&request).is_err() && source.sleep_and_continue() {
+                if !source.local.snapshot().mirrors.is_copying(&self.topic_id.0) {
+                    break;
+                }
+            }
         }
     }
 }
@@ -83,7 +91,10 @@ struct Assigner<'a> {
     source: &'a Arc<Source>,
     client: SourceClient,
     source_metadata: Option<SourceMetadata>,
+    broker_checked_at: Option<Instant>,
     targets: Vec<MirrorPartition>,
+    /// When each of the source's mirror topics was created, unless that was before this thread started.
+    created_at: BTreeMap<TopicId, Option<Instant>>,
     /// The fetchers by the address of their broker, with their current partitions. A fetcher ends when its
     /// sender is dropped.
     fetchers: BTreeMap<String, (mpsc::Sender<Vec<MirrorPartition>>, Vec<MirrorPartition>)>,
@@ -91,13 +102,18 @@ struct Assigner<'a> {
 
 pub(super) fn run(source: &Arc<Source>) {
     let client = SourceClient::new(&source.access);
+    let (source_metadata, broker_checked_at, targets, created_at, fetchers) = Default::default();
     let mut assigner =
-        Assigner { source, client, source_metadata: None, targets: Vec::new(), fetchers: BTreeMap::new() };
+        Assigner { source, client, source_metadata, broker_checked_at, targets, created_at, fetchers };
+    assigner.record_creations(&source.local.snapshot(), None);
     let (mut last_snapshot, mut refresh_at) = (None, Instant::now());
     while source.sleep_and_continue() {
         let snapshot = source.local.snapshot();
         let is_new_snapshot =
             last_snapshot.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
+        if is_new_snapshot {
+            assigner.record_creations(&snapshot, Some(Instant::now()));
+        }
         let has_changed = is_new_snapshot && assigner.set_targets(led_partitions(&snapshot, &source.name));
         let is_refresh_requested = source.needs_metadata_refresh.swap(false, Ordering::Relaxed);
         if has_changed || is_refresh_requested || Instant::now() >= refresh_at {
@@ -111,6 +127,32 @@ pub(super) fn run(source: &Arc<Source>) {
 }
 
 impl Assigner<'_> {
+    fn record_creations(&mut self, snapshot: &Snapshot, at: Option<Instant>) {
+        let ids = snapshot.mirrors.topics_of(&self.source.name).map(|(id, _)| TopicId(*id));
+        self.created_at = ids.map(|id| (id, self.created_at.get(&id).copied().unwrap_or(at))).collect();
+    }
+
+    /// Reads the source's metadata of the targets. A broker that is cut off from the others lacks new topics and names former
+    /// leaders, which go on serving their old logs. So the others are consulted regularly, and before a topic counts as absent.
+    fn fetch_metadata(&mut self) -> Result<SourceMetadata, String> {
+        let names: BTreeSet<&str> = self.targets.iter().map(|target| &*target.topic).collect();
+        let source_metadata = self.client.fetch_metadata(Some(&names))?;
+        let is_due = |interval| self.broker_checked_at.is_none_or(|at| at.elapsed() >= interval);
+        let is_in_doubt = |target: &MirrorPartition| {
+            self.source.shared_status().partitions.get(&target.group).is_some_and(|progress| {
+                (progress.absent_since.is_none() && source_metadata.is_topic_missing(&target.topic))
+                    || (target.mirror.phase == Phase::Draining && is_due(REFRESH_INTERVALS.1))
+                    || (target.mirror.phase != Phase::Promoted && is_due(BROKER_CHECK_INTERVAL))
+            })
+        };
+        if !self.targets.iter().any(is_in_doubt) {
+            return Ok(source_metadata);
+        }
+        self.broker_checked_at = Some(Instant::now());
+        self.client.prefer_connected_broker()?;
+        self.client.fetch_metadata(Some(&names))
+    }
+
     /// Takes the partitions that this node leads now. Returns whether they have changed.
     fn set_targets(&mut self, targets: Vec<MirrorPartition>) -> bool {
         let partitions = &mut self.source.shared_status().partitions;
@@ -123,15 +165,13 @@ impl Assigner<'_> {
 
     /// Reads the source's metadata, and assigns the partitions. Returns whether the source has responded.
     fn refresh(&mut self, cluster_id: &str) -> bool {
-        let names: BTreeSet<&str> = self.targets.iter().map(|target| &*target.topic).collect();
-        let error = match names.is_empty() {
+        let error = match self.targets.is_empty() {
             true => {
                 self.client.disconnect();
                 None
             }
             false => self
-                .client
-                .fetch_metadata(Some(&names))
+                .fetch_metadata()
                 .map(|source_metadata| self.source_metadata = Some(source_metadata))
                 .err(),
         };
@@ -187,6 +227,7 @@ impl Assigner<'_> {
             }
             if let Some(progress) = self.source.shared_status().partitions.get_mut(&target.group) {
                 progress.source_partitions = topic.map_or(0, |topic| topic.leaders.len());
+                progress.record_source_leader(leader);
                 if leader.is_none() && is_current {
                     progress.error = Some(no_leader_reason(source_metadata, target));
                 }
@@ -247,12 +288,15 @@ impl Assigner<'_> {
     /// tombstones.
     fn record_missed_tombstones(&self) {
         let may_have_missed_tombstones = |target: &&MirrorPartition| {
+            // The first copy of old records has no lag from before the mirror's creation.
+            let created_at = self.created_at.get(&target.topic_id).copied().flatten();
+            let age_ms = created_at.map_or(u64::MAX, |at| at.elapsed().as_millis() as u64);
             let lag_ms = self
                 .source
                 .shared_status()
                 .partitions
                 .get(&target.group)
-                .map_or(0, PartitionProgress::lag_ms);
+                .map_or(0, |progress| progress.lag_ms().max(progress.inherited_lag_ms.min(age_ms)));
             let is_unflagged_mirror =
                 target.mirror.phase != Phase::Promoted && !target.mirror.may_lack_tombstones;
             // A mirror that keeps up is still measured only once per fetch.

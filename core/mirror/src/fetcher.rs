@@ -20,6 +20,7 @@ use chronik_core_shard::message::MirrorQuery;
 use chronik_net_client::error::error_text;
 use chronik_net_codec::{ErrorCode, FetchPartitionResponse};
 use chronik_wal::batch::mirrored::Cursor;
+use chronik_wal::batch::peek;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::appends::{AppendResult, Appends};
@@ -27,7 +28,7 @@ use super::assigner::MirrorPartition;
 use super::resume::{ResumeSearch, SearchProgress};
 use super::source::{OffsetSpec, PartitionFetch, SourceClient, to_cursor_input};
 use super::status::PartitionProgress;
-use super::{Source, TICK, compaction, lock};
+use super::{Source, TICK, compaction, lock, wall_ms};
 
 /// Time for which the source may hold a fetch that finds no records.
 const MAX_WAIT_MS: i32 = 400;
@@ -55,6 +56,8 @@ struct Partition {
     retry_at: Instant,
     /// The number of the last fetch that had records for this partition. The others are requested first.
     last_nonempty_fetch: u64,
+    /// The timestamp of the last record that the mirror had when this fetcher first opened the partition.
+    resumed_after_ms: Option<i64>,
 }
 
 struct Fetcher<'a> {
@@ -110,6 +113,7 @@ impl Fetcher<'_> {
                     source_start,
                     retry_at: Instant::now(),
                     last_nonempty_fetch: 0,
+                    resumed_after_ms: None,
                 },
             };
             self.partitions.insert(group, partition);
@@ -256,9 +260,11 @@ impl Fetcher<'_> {
                 has_advanced = true;
             }
             for (group, term, cursor) in done {
-                self.resume_searches.remove(&group);
+                let last_timestamp =
+                    self.resume_searches.remove(&group).and_then(|search| search.last_timestamp());
                 match (cursor, self.partitions.get_mut(&group)) {
                     (Ok(cursor), Some(partition)) => {
+                        partition.resumed_after_ms = partition.resumed_after_ms.or(last_timestamp);
                         (partition.term_and_cursor, partition.retry_at) = (Some((term, cursor)), started_at)
                     }
                     (failure, _) => self.reset_partition(group, failure.err(), RETRY_BACKOFF),
@@ -376,11 +382,33 @@ impl Fetcher<'_> {
         }
         cursor.convert(to_cursor_input(row), out).map_err(|error| error.to_string())?;
         let (is_ahead, source_start) = (cursor.end().0 > row.high_watermark, source_start.0);
+        self.record_inherited_lag(group, out);
         self.update_progress(group, |progress| {
             (progress.error, progress.source_start) = (None, source_start);
             progress.record_source_offsets(row.last_stable_offset, row.high_watermark, requested_at);
         });
         if is_ahead { self.check_range(group) } else { Ok(()) }
+    }
+
+    /// A new leader does not know since when the mirror has been behind. A tombstone that it has missed left an offset without
+    /// a record, and was written after the mirror's last record.
+    fn record_inherited_lag(&self, group: RaftGroupId, converted: &[BytesMut]) {
+        let Partition { target, resumed_after_ms, .. } = &self.partitions[&group];
+        let Some((retention_ms, after_ms)) = target.delete_retention_ms.zip(*resumed_after_ms) else {
+            return;
+        };
+        if !converted.iter().flat_map(|batch| peek(batch)).any(|info| info.lacks_records()) {
+            return;
+        }
+        let lag_ms = u64::try_from(wall_ms().saturating_sub(after_ms)).unwrap_or(0);
+        self.update_progress(group, |progress| {
+            if !progress.has_caught_up {
+                let before_ms = std::mem::replace(&mut progress.inherited_lag_ms, lag_ms);
+                // The assigner must record this before a promotion ends.
+                let is_new = (before_ms..lag_ms).contains(&retention_ms);
+                self.source.needs_metadata_refresh.fetch_or(is_new, Ordering::Relaxed);
+            }
+        });
     }
 
     /// Asks the source for its log start and its end, because they may not enclose the mirror's end. A new

@@ -46,7 +46,7 @@ pub mod view;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use chronik_core_config::server::mirrors::SourceConfig;
 use chronik_net_client::access::ConnectionSettings;
@@ -183,6 +183,11 @@ impl FetchBudget {
         let fetchers = self.fetchers.load(Ordering::Relaxed).max(1);
         (self.bytes / fetchers / BUFFERED_FETCHES_MAX).clamp(FETCH_BYTES_RANGE.0, FETCH_BYTES_RANGE.1)
     }
+}
+
+/// Returns the time as a record's timestamp.
+fn wall_ms() -> i64 {
+    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64)
 }
 
 /// A panic ends the process, so a poisoned lock is never seen.

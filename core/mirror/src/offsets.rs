@@ -81,6 +81,13 @@ impl OffsetCopier {
                 Err(reason) => failure = Some(format!("group {}: {reason}", group.id)),
             }
         }
+        // ORDER: the topic ids are read after the offsets, which name their topics only by name.
+        let names = fetched.iter().flat_map(|(.., offsets)| offsets.keys()).map(|name| name.0.as_str());
+        let recreated = recreated_topics(client, settings, &snapshot, &names.collect())?;
+        fetched.retain_mut(|(.., offsets)| {
+            offsets.retain(|name, _| !recreated.contains(&name.0));
+            !offsets.is_empty()
+        });
         let mirror_high_watermarks = high_watermarks(
             source,
             &snapshot,
@@ -183,6 +190,25 @@ fn fetch(
         }
     }
     Ok(offsets)
+}
+
+/// Returns those of the mirror topics whose names now belong to other topics at the source.
+fn recreated_topics(
+    client: &mut SourceClient,
+    settings: &SourceSettings,
+    snapshot: &Snapshot,
+    names: &BTreeSet<&str>,
+) -> Result<BTreeSet<String>, String> {
+    if names.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let source_metadata = topics::fetch_verified_metadata(client, settings, Some(names))?;
+    let name_if_recreated = |name: &str| {
+        let before = snapshot.mirrors.topics.get(&snapshot.topic(name)?.id)?.source_topic_id.0;
+        let now = source_metadata.topic(name)?.id;
+        (!before.is_nil() && !now.is_nil() && before != now).then(|| name.to_owned())
+    };
+    Ok(names.iter().copied().filter_map(name_if_recreated).collect())
 }
 
 /// Returns the high watermarks of those partitions whose leaders respond.

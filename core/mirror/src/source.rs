@@ -197,6 +197,29 @@ impl SourceClient {
         Ok(source_metadata)
     }
 
+    /// Sends later requests to a broker that all others list. One that is cut off from them still responds, with the topics
+    /// and configs of that time, and the others stop listing it.
+    pub(super) fn prefer_connected_broker(&mut self) -> Result<(), String> {
+        let first = self.fetch_metadata(Some(&BTreeSet::new()))?;
+        let (request, mut responding) = (metadata_request(Some(&BTreeSet::new())), Vec::new());
+        let mut listed = first.brokers.clone();
+        for (id, address) in &first.brokers {
+            let response = listed.contains_key(id).then(|| self.send(address, ApiKey::Metadata, &request));
+            let Some(Ok(other)) = response.map(|response| parse_metadata_response(response?)) else {
+                continue;
+            };
+            // A broker that is still starting lists none.
+            if other.cluster_id == first.cluster_id && !other.brokers.is_empty() {
+                listed.retain(|id, _| other.brokers.contains_key(id));
+                responding.push(*id);
+            }
+        }
+        if let Some(address) = responding.iter().find_map(|id| listed.remove(id)) {
+            self.preferred_broker = Some(address);
+        }
+        Ok(())
+    }
+
     /// Returns the id of the cluster to which one broker belongs.
     pub(super) fn cluster_id_at(&mut self, address: &str) -> Result<String, String> {
         let request = metadata_request(Some(&BTreeSet::new()));

@@ -41,11 +41,15 @@ pub(super) struct PartitionProgress {
     /// The source's last stable offset and high watermark, and the time at which they were requested.
     source_offsets: Option<(i64, i64, Instant)>,
     source_grew_at: Instant,
+    /// The address of the partition's leader at the source.
+    source_leader: Option<String>,
     /// An end of the source that the mirror has not reached yet, and the time at which the source had it.
     catch_up_target: Option<(i64, Instant)>,
     /// The latest time whose records the mirror has completely.
     caught_up_at: Instant,
     pub(super) has_caught_up: bool,
+    /// For how long a compacted mirror may have been behind, under earlier leaders too, when it copied offsets without records.
+    pub(super) inherited_lag_ms: u64,
 }
 
 impl PartitionProgress {
@@ -60,9 +64,11 @@ impl PartitionProgress {
             was_absent: false,
             source_offsets: None,
             source_grew_at: now,
+            source_leader: None,
             catch_up_target: None,
             caught_up_at: now,
             has_caught_up: false,
+            inherited_lag_ms: 0,
         }
     }
 
@@ -74,6 +80,13 @@ impl PartitionProgress {
         self.source_offsets = Some((last_stable, high_watermark, at));
         self.catch_up_target.get_or_insert((high_watermark, at));
         self.update();
+    }
+
+    /// Records the leader at the source. That the end of a former leader stood still says nothing about the new one.
+    pub(super) fn record_source_leader(&mut self, leader: Option<&String>) {
+        if self.source_leader.as_ref() != leader {
+            (self.source_leader, self.source_grew_at) = (leader.cloned(), Instant::now());
+        }
     }
 
     /// Records the high watermark here.

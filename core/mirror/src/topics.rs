@@ -134,6 +134,7 @@ pub(super) fn sync_topics(
     snapshot: &Snapshot,
     settings: &SourceSettings,
 ) -> Result<(), String> {
+    client.prefer_connected_broker()?;
     let source_metadata = fetch_verified_metadata(client, settings, None)?;
     let DiscoveredTopics { topics, mut skipped } =
         discover_topics(&source.name, client, &source_metadata, snapshot, &settings.topics)?;

@@ -16,7 +16,9 @@ use chronik_tests::{lock, paths};
 use chronik_wal::batch::assign;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 use kafka_protocol::messages::api_versions_response::ApiVersion;
-use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use kafka_protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResult,
+};
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
@@ -59,6 +61,7 @@ struct MockSourceState {
     /// Whether each response announces 2 GiB.
     has_oversized_length: bool,
     is_deleted: bool,
+    configs: Vec<(&'static str, &'static str)>,
 }
 
 struct MockSource {
@@ -135,7 +138,14 @@ fn respond(
             response.with_brokers(vec![broker]).with_topics(vec![topic]).encode(out, version)
         }
         DESCRIBE_CONFIGS => {
-            let result = DescribeConfigsResult::default().with_resource_name(str_bytes("t"));
+            let configs = script.configs.iter().map(|(name, value)| {
+                DescribeConfigsResourceResult::default()
+                    .with_name(str_bytes(name))
+                    .with_value(Some(str_bytes(value)))
+            });
+            let result = DescribeConfigsResult::default()
+                .with_resource_name(str_bytes("t"))
+                .with_configs(configs.collect());
             DescribeConfigsResponse::default().with_results(vec![result]).encode(out, version)
         }
         LIST_OFFSETS => {
@@ -252,6 +262,67 @@ fn a_misbehaving_source_neither_crashes_the_node_nor_loses_mirrored_records() {
     mirror.restart();
     let read = read_from(&mut mirror.connect(), "t", 0, START).unwrap();
     assert_eq!(read.into_iter().map(|record| record.value).collect::<Vec<_>>(), [&b"first"[..], b"second"]);
+}
+
+#[test]
+fn a_source_that_uses_the_offsets_of_a_gap_again_fails_the_topic() {
+    let _machine = lock::machine_shared();
+    let copied = [batch_at(0, "a"), batch_at(1, "b"), batch_at(2, "c")].concat();
+    let gap = chronik_wal::batch::empty::replacement_for(KafkaOffset(3), KafkaOffset(11), LeaderEpoch(57));
+    let records = [&copied[..], &gap].concat();
+    let source =
+        MockSource::start(MockSourceState { partitions: 1, end_offset: 11, records, ..Default::default() });
+    let mut mirror = start_mirror("reused-gap", &format!("127.0.0.1:{}", source.port), Options::default());
+    let mirror_address = &mirror.address();
+    run_mirror_ok(mirror_address, "start old --topic t");
+    run_mirror_ok(mirror_address, "status --wait");
+    mirror.stop_cleanly();
+    mirror.restart();
+    run_mirror_ok(mirror_address, "status --wait");
+
+    mirror.stop_cleanly();
+    let records = [copied, batch_at(3, "new"), batch_at(11, "last")].concat();
+    source.change(|script| (script.end_offset, script.records) = (12, records));
+    mirror.restart();
+    wait_for_status(mirror_address, "the source's records at offset 3 differ");
+    assert_eq!(list_offset(&mut mirror.connect(), "t", 0, -1).1, 11);
+}
+
+#[test]
+fn a_restart_does_not_hide_that_a_compacted_mirror_may_have_missed_tombstones() {
+    const WARNING: &str = "may keep deleted keys";
+    let _machine = lock::machine_shared();
+    let old_batch_at = |offset| {
+        let mut builder = chronik_wal::records::BatchBuilder::new();
+        builder.push(chronik_tests::records::now_ms() - 7_200_000, Some(b"key"), Some(b"value"));
+        let mut batch = builder.build().unwrap();
+        assign(&mut batch, KafkaOffset(offset), LeaderEpoch(57));
+        batch.to_vec()
+    };
+    let source = MockSource::start(MockSourceState {
+        partitions: 1,
+        end_offset: 3,
+        records: [0, 2].map(old_batch_at).concat(),
+        configs: vec![("cleanup.policy", "compact"), ("delete.retention.ms", "3600000")],
+        ..MockSourceState::default()
+    });
+    let mut mirror =
+        start_mirror("missed-tombstone", &format!("127.0.0.1:{}", source.port), Options::default());
+    let mirror_address = &mirror.address();
+    run_mirror_ok(mirror_address, "start old --topic t");
+    let mut append_while_stopped = |offset| {
+        mirror.stop_cleanly();
+        source.change(|script| {
+            script.records.extend(old_batch_at(offset));
+            script.end_offset = offset + 1;
+        });
+        mirror.restart();
+        run_mirror_ok(mirror_address, "status --wait")
+    };
+    run_mirror_ok(mirror_address, "status --wait");
+    assert!(!append_while_stopped(3).contains(WARNING), "no offset lacks its record");
+    append_while_stopped(5);
+    wait_for_status(mirror_address, WARNING);
 }
 
 #[test]

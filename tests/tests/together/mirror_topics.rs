@@ -432,6 +432,26 @@ fn changed_configs_are_copied_before_later_records_and_before_a_promotion() {
 }
 
 #[test]
+fn a_source_broker_that_is_cut_off_hides_no_topic_from_a_promotion() {
+    let _machine = lock::machine_shared();
+    let mut source = Cluster::start_with("cut-off-source", Options::default().with_proxies());
+    source.create_on_nodes("first", &[&[2]], &[]);
+    let mirror = start_mirror("cut-off-mirror", &source.bootstrap(), broker::Options::default());
+    let mirror_address = &mirror.address();
+    run_mirror_ok(mirror_address, "start old --topic .*");
+    source.network_faults().isolate(1, &[2, 3]);
+    source.wait("node 1 is fenced", FORMATION_TIMEOUT, |source| {
+        [2, 3].iter().all(|node| source.view(*node).is_some_and(|view| !view.brokers.contains_key(&1)))
+    });
+    let (code, text) = run_cli(&source.address(2), "topic create second --partitions 1 --replicas 1");
+    assert_eq!(code, 0, "{text}");
+    let leader = source.view(2).expect("node 2 responds").topics["second"][&0].leader;
+    produce(&mut source.connect(leader), "second", 0, &["a"]);
+    run_mirror_ok(mirror_address, "promote --all");
+    assert_eq!(records(&mut mirror.connect(), "second", 0).len(), 1);
+}
+
+#[test]
 fn a_promotion_of_all_topics_leaves_no_topic_and_no_group_behind() {
     let _machine = lock::machine_shared();
     let source = Broker::start("all-source");

@@ -288,6 +288,10 @@ fn open_for_writes(
         format!("topic {name} was deleted at the source, and keeps the records that were copied\n")
     }));
     let mut warnings = status::data_loss_warnings(view, selected);
+    warnings.extend(selected.iter().filter_map(|(name, topic)| {
+        let reason = topic.mirror.failure.as_ref()?;
+        Some(format!("topic {name} had failed ({reason}), so it may lack more than is known"))
+    }));
     warnings.extend(consumers.iter().flat_map(|consumers| &consumers.partly_promoted_groups).map(
         |(group, topic)| {
             format!("group {group:?} also reads topic {topic}: promote that too before the group runs here")

@@ -9,6 +9,7 @@
 //! records copied so far is an error, and is never skipped.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::BytesMut;
 
@@ -128,6 +129,8 @@ pub struct Cursor {
     /// The offset below which the source's records are gone or not wanted.
     start: KafkaOffset,
     expected_fingerprint: Option<Fingerprint>,
+    /// The arguments of [`Self::expect_gap`], and the end of that gap.
+    expected_gap: Option<(Range<KafkaOffset>, i64)>,
     /// The base offset of the last batch that was left out because it was beyond the high watermark.
     deferred_base_offset: Option<KafkaOffset>,
 }
@@ -143,8 +146,17 @@ impl Cursor {
             epoch: LeaderEpoch::UNKNOWN,
             start: KafkaOffset(0),
             expected_fingerprint: last,
+            expected_gap: None,
             deferred_base_offset: None,
         }
+    }
+
+    /// Declares that the log has no records from `from` to its end, so these offsets are fetched again. If the source has
+    /// records there from `min_timestamp` on, it has lost a transaction or a marker, and used its offsets again. Internal.
+    #[doc(hidden)]
+    pub fn expect_gap(&mut self, from: KafkaOffset, min_timestamp: i64) {
+        self.fetch_offset = self.fetch_offset.min(from);
+        self.expected_gap = Some((from..self.end, min_timestamp));
     }
 
     /// Returns the offset that follows the converted batches.
@@ -218,6 +230,14 @@ impl Cursor {
         batch: &[u8],
         is_copied: bool,
     ) -> Result<(), MirrorError> {
+        if let Some((gap, min_timestamp)) = &self.expected_gap
+            && is_copied
+            && !info.is_without_records()
+            && (gap.start.max(self.start)..gap.end).contains(&info.last_offset())
+            && info.max_timestamp >= *min_timestamp
+        {
+            return Err(MirrorError::Diverged(info.base_offset));
+        }
         let Some(expected) =
             self.expected_fingerprint.take_if(|expected| info.next_offset() > expected.base_offset)
         else {

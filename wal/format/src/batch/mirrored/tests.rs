@@ -106,6 +106,25 @@ fn batches_that_the_mirror_has_are_skipped_and_an_incomplete_one_is_dropped() {
 }
 
 #[test]
+fn records_at_offsets_that_were_copied_as_a_gap_are_a_divergence() {
+    let resume = |start, min_timestamp, source: &[BytesMut], aborted: &[(i64, i64)]| {
+        let mut cursor = cursor_at(5);
+        cursor.expect_gap(KafkaOffset(2), min_timestamp);
+        assert_eq!(cursor.next_fetch().0, KafkaOffset(2));
+        cursor.skip_to(KafkaOffset(start));
+        convert(&mut cursor, source, aborted, 6)
+    };
+    let unchanged = [plain_batch(0, 2), transactional_batch(2, 1), marker(4, 1, false), plain_batch(5, 1)];
+    assert_eq!(resume(0, i64::MIN, &unchanged, &[(2, 1)]), "5-5:1");
+    for offset in 2..5 {
+        let reused = [plain_batch(offset, 1), plain_batch(5, 1)];
+        assert!(resume(0, 5, &reused, &[]).contains(&format!("records at offset {offset} differ")));
+        assert_eq!(resume(0, 6, &reused, &[]), "5-5:1", "compaction may have removed them here");
+        assert_eq!(resume(5, i64::MIN, &reused, &[]), "5-5:1", "they were not wanted");
+    }
+}
+
+#[test]
 fn the_last_batch_is_compared_with_the_source() {
     let mirrored_batch = plain_batch(4, 2);
     let resumed_cursor = || {
