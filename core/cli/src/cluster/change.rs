@@ -54,7 +54,7 @@ impl ClusterAdmin {
 
     /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
     pub(crate) fn set_replication_factor(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
-        let view = self.read_view()?;
+        let view = self.read_current_view()?;
         let eligible_count = view.eligible().len();
         if replicas > eligible_count {
             return Err(Failure::Refused(format!(
@@ -132,7 +132,7 @@ impl ClusterAdmin {
 
     /// `cluster move-leader`: the node becomes the preferred leader, and then the leader.
     pub(super) fn move_leader(&mut self, topic: &str, index: i32, node: i32) -> Result<Outcome, Failure> {
-        let view = self.read_view()?;
+        let view = self.read_current_view()?;
         check_node_exists(&view, node)?;
         let Some(partition) = view.partition(topic, index) else {
             return Err(Failure::Refused(format!("there is no partition {topic}-{index}")));
@@ -207,7 +207,10 @@ impl ClusterAdmin {
                 "node {node} holds replicas of {replica_count} partition(s): move them away first (cluster drain {node})"
             )));
         }
-        let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
+        // The field makes the controller repeat that check with all topics.
+        let request = UnregisterBrokerRequest::default()
+            .with_broker_id(BrokerId(node))
+            .with_unknown_tagged_field(tags::DRAINING, Vec::new().into());
         loop {
             let response: UnregisterBrokerResponse = self.client.send(ApiKey::UnregisterBroker, &request)?;
             let is_already_unregistered = response.error_code == ResponseError::BrokerIdNotRegistered.code();
@@ -229,6 +232,13 @@ impl ClusterAdmin {
 
     fn read_view(&mut self) -> Result<View, Failure> {
         View::read(&mut self.client)
+    }
+
+    /// Reads a view from which a command may conclude that nothing is to be done. A node that is cut off has an outdated one.
+    fn read_current_view(&mut self) -> Result<View, Failure> {
+        let timeout_message =
+            "the node that responds reaches no active controller, so --bootstrap may have to name another";
+        self.wait_until(timeout_message, |view| view.quorum_error.is_none() || view.is_denied)
     }
 
     fn wait_until(

@@ -248,6 +248,9 @@ impl Controller {
 
     /// Plans UnregisterBroker, version 0. Unlike in Kafka, a reachable broker must be drained first. If it
     /// were unregistered while leading partitions, clients could not find those partitions.
+    ///
+    /// With the field [`tags::DRAINING`], a broker that is down must be drained too. `cluster remove` sends it, because
+    /// its own view may be outdated, or lack the topics that its user may not describe.
     pub fn plan_unregistration(
         &mut self,
         request: &UnregisterBrokerRequest,
@@ -255,7 +258,12 @@ impl Controller {
     ) -> Plan<UnregisterBrokerResponse> {
         let node = NodeId(request.broker_id.0);
         let mut response = UnregisterBrokerResponse::default().with_error_message(None);
-        match self.check_unregistration(node, context) {
+        let partitions = || self.speculative.topics().values().flat_map(|topic| &topic.partitions);
+        let is_needed = request.unknown_tagged_fields.contains_key(&tags::DRAINING)
+            && self.speculative.brokers().contains_key(&node)
+            && partitions().any(|partition| partition.target().iter().any(|replica| replica.node == node));
+        let drained = if is_needed && !self.is_retry(context) { self.check_drained(node) } else { Ok(()) };
+        match drained.and_then(|()| self.check_unregistration(node, context)) {
             Ok(()) => {
                 let is_registered = self.speculative.brokers().contains_key(&node);
                 let commands: Vec<Command> =

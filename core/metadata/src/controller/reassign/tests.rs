@@ -147,6 +147,19 @@ fn unregister(fixture: &mut ControllerFixture, node: i32, request: Option<Reques
 }
 
 #[test]
+fn the_remove_command_unregisters_no_broker_with_replicas_even_if_it_is_down() {
+    let mut fixture = new_fixture();
+    fixture.builder.set_broker_reachable(NodeId(3), false);
+    let request = UnregisterBrokerRequest::default()
+        .with_broker_id(BrokerId(3))
+        .with_unknown_tagged_field(tags::DRAINING, Vec::new().into());
+    let plan =
+        fixture.with_context(None, |controller, context| controller.plan_unregistration(&request, context));
+    assert!(fixture.commit(plan).error_message.unwrap_or_default().contains("move them away first"));
+    assert_eq!(unregister(&mut fixture, 3, None).0, 0);
+}
+
+#[test]
 fn a_broker_can_be_unregistered_if_it_is_empty_or_down() {
     let mut fixture = new_fixture();
     assert_eq!(
