@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_core_metadata::snapshot::SnapshotBuilder;
 use chronik_core_metadata::state::Change;
 use chronik_raft::leadership::Leadership;
-use chronik_wal::types::{NodeId, RaftGroupId};
+use chronik_wal::types::{NodeId, RaftGroupId, Term};
 use uuid::Uuid;
 
 use super::ControllerHost;
@@ -79,9 +79,14 @@ impl KnownLeaders {
     /// Applies an event, or keeps it until its partition is known.
     fn apply_event(&mut self, event: LeaderEvent, builder: &mut SnapshotBuilder) {
         let key = (event.topic_id, event.partition);
-        if builder.has_partition(&event.topic_id, event.partition) {
+        if let Some(view) = builder.current().partition(&event.topic_id, event.partition) {
+            // Until its first leader is known, a view lists all replicas as in sync. That holds for a new partition, but
+            // not after a restart of this node.
+            let may_be_new = event.term <= Term(1) && self.last_announcement_ms.contains_key(&event.leader);
+            let is_isr_unknown = view.leader.is_none() && !may_be_new;
             builder.leader_changed(&event.topic_id, event.partition, event.term, event.leader);
-            if let Some(in_sync) = &event.in_sync {
+            let leader_only = [event.leader];
+            if let Some(in_sync) = event.in_sync.as_deref().or(is_isr_unknown.then_some(&leader_only[..])) {
                 builder.isr_changed(&event.topic_id, event.partition, event.term, in_sync);
             }
             return;

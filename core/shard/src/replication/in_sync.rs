@@ -37,14 +37,21 @@ pub struct IsrChecks {
 }
 
 impl Replication {
-    /// Initializes the ISR when this replica becomes leader. Reachable replicas are assumed to be in sync at
-    /// first.
+    /// Initializes the ISR when this replica becomes leader. It keeps the reachable members of the previous leader's ISR.
+    /// Every other follower must catch up first, unless the log has never had a record.
     pub(crate) fn init_isr(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let members = context.driver.progress(group);
         let now_ms = context.now.mono_ms;
-        let now_if_reachable = |peer: PeerId| context.reachable_node(group, peer).map(|_| now_ms);
-        let follower =
-            |member: &MemberProgress| (member.peer, Follower::caught_up_at(now_if_reachable(member.peer)));
+        let is_empty = context.driver.log_end_offset(group).is_some_and(|end| end.0 == 0);
+        // A view without a leader lists all replicas.
+        let view = context.partition_view(group);
+        let was_in_sync = |node: NodeId| {
+            is_empty || view.is_none_or(|view| view.leader.is_some() && view.in_sync.contains(&node))
+        };
+        let follower = |member: &MemberProgress| {
+            let is_in_sync = context.reachable_node(group, member.peer).is_some_and(was_in_sync);
+            (member.peer, Follower::caught_up_at(is_in_sync.then_some(now_ms)))
+        };
         let followers = members.iter().map(follower).collect();
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         partition.in_sync = IsrState { followers, ..IsrState::default() };

@@ -158,6 +158,61 @@ fn a_follower_that_lags_too_long_is_out_of_sync_until_it_has_caught_up() {
     assert_eq!(cluster.high_watermark(paused_node, group), 15);
 }
 
+/// Returns the ISR that a node shows to clients.
+fn published_isr(cluster: &Cluster, node: i32, group: RaftGroupId) -> Vec<i32> {
+    let view = cluster[node].shard.context.partition_view(group).expect("the node has a replica");
+    view.in_sync.iter().map(|node| node.0).collect()
+}
+
+#[test]
+fn a_follower_that_is_behind_stays_out_of_sync_under_a_new_leader() {
+    for restarts_all in [false, true] {
+        let (mut cluster, group, leader) = Cluster::with_topic();
+        let [behind, next] = cluster.other_running_nodes(leader)[..] else { panic!("two followers") };
+        cluster.kill(behind, true);
+        (0..5).for_each(|_| drop(cluster.produce(leader, group, small_batch(), Acks::All)));
+        cluster.drop_filter = Some(Box::new(move |from, to, message| {
+            [from.0, to.0].contains(&behind)
+                && matches!(message, PeerMessage::Raft { group: other, .. } if *other == group)
+        }));
+        cluster.restart(behind);
+        cluster.advance(200);
+        if restarts_all {
+            [1, 2, 3].into_iter().for_each(|node| cluster.kill(node, true));
+            [behind, next, leader].into_iter().for_each(|node| cluster.restart(node));
+        } else {
+            let to = Some(chronik_wal::types::NodeId(next));
+            drop(cluster.call(leader, Request::TransferLeader { group, to }));
+            cluster.wait_until("the transfer", |cluster| cluster.current_leader(group) == Some(next));
+        }
+        let leader = cluster.wait_for_leader(group);
+        cluster.advance(200);
+        assert_eq!(cluster.isr(leader, group).len(), 2, "restart of all nodes: {restarts_all}");
+        assert!(!published_isr(&cluster, behind, group).contains(&behind));
+        cluster.drop_filter = None;
+        cluster.wait_until("the follower rejoins the ISR", |cluster| cluster.isr(leader, group).len() == 3);
+    }
+}
+
+#[test]
+fn a_restarted_follower_does_not_list_itself_as_in_sync_before_its_leader_does() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    let follower = cluster.other_running_nodes(leader)[0];
+    cluster.kill(follower, true);
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    cluster.drop_filter = Some(Box::new(move |from, to, message| {
+        (from.0, to.0) == (leader, follower) && matches!(message, PeerMessage::Leaders(_))
+    }));
+    cluster.restart(follower);
+    cluster.wait_until("the follower knows its leader", |cluster| {
+        cluster[follower].shard.context.partition_view(group).is_some_and(|view| view.leader.is_some())
+    });
+    assert_eq!(published_isr(&cluster, follower, group), [leader]);
+    cluster.drop_filter = None;
+    cluster
+        .wait_until("the leader's ISR arrives", |cluster| published_isr(cluster, follower, group).len() == 3);
+}
+
 #[test]
 fn a_follower_that_is_always_a_little_behind_is_in_sync() {
     let mut cluster = cluster_with_max_lag_ms("1000");
