@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// The tag of the drain mark. In a DescribeCluster response, a broker entry has an empty field with this tag
 /// if the broker is marked as draining. In an AlterPartitionReassignments request, the field sets or clears
-/// the mark.
+/// the mark. In an UnregisterBroker request, it lets the controller refuse if the node has replicas.
 pub const DRAINING: i32 = 0x4348_524b;
 
 /// The tag of the shard information in DescribeLogDirs. If the request has an empty field with this tag, the
@@ -66,6 +66,13 @@ pub const PLANNED_FACTOR: i32 = DRAINING + 12;
 /// group id to return. In the response, it has the id with which the next page begins, if there is one. Internal.
 #[doc(hidden)]
 pub const GROUP_PAGE: i32 = DRAINING + 13;
+
+/// The tag of a check that a node's metadata is current. In a DescribeCluster request, the field has the time that the node
+/// may take to catch up with the active controller, in milliseconds (`u16`). In the response, it says whether the node did
+/// (`u8`). If the user may describe the cluster, a broker entry has the number of the broker's replicas whose topics the
+/// user may not describe (`u32`), unless there are none. Internal.
+#[doc(hidden)]
+pub const CURRENT_METADATA: i32 = DRAINING + 14;
 
 /// Encodes the value of the [`DRAINING`] or [`REGISTRY`] field in a request.
 pub fn encode_draining_flag(node: i32, draining: bool) -> Bytes {

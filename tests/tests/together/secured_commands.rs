@@ -77,5 +77,14 @@ fn a_missing_acl_is_reported_as_such() {
     // The error message suggests a command. Running that command must grant the missing permission.
     let text = as_bob("cluster status").1;
     cluster.run_ok(&text.rsplit_once("chronik-server ").unwrap().1.replace("NAME", "bob"));
-    assert_eq!(as_bob("cluster status").0, Some(0));
+    let (code, text) = as_bob("cluster status");
+    assert!(code == Some(0) && text.contains("replica(s) are left out"), "{text}");
+    // Bob may move replicas, but sees no topic.
+    cluster.run_ok("acl add --allow-principal User:bob --operation Alter --cluster");
+    let (code, text) = as_bob("cluster drain 1");
+    assert!(code == Some(1) && text.contains("of topics that this user may not describe"), "{text}");
+    let hint = text.rsplit_once("chronik-server ").unwrap().1.replace("NAME", "bob").replace('\'', "");
+    cluster.run_ok(hint.trim_end());
+    let (code, text) = as_bob("cluster drain 1");
+    assert!(code == Some(1) && text.contains("no other node can take"), "{text}");
 }

@@ -1,4 +1,4 @@
-//! Builds the client's connection settings from a command's flags and variables.
+//! Builds the client's connection settings from a command's flags and variables, and connects.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -6,8 +6,32 @@ use std::sync::Arc;
 
 use chronik_core_config::cli::{COMMAND_CONFIG_VARIABLE, ClientArgs};
 use chronik_net_client::access::{ConnectionSettings, ErrorHints};
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::client::Client;
 
-use super::Failure;
+use super::checked_view::OUTDATED_MESSAGE;
+use super::{Failure, print_progress};
+
+/// Connects to a node whose metadata is current, and prints a warning if there is none. Internal.
+///
+/// # Errors
+/// If the properties file is invalid, no node is reachable, or the client is rejected.
+#[doc(hidden)]
+pub fn connect(args: &ClientArgs) -> Result<Brokers, Failure> {
+    let client = connect_with(&from_args(args)?)?;
+    let mut brokers = Brokers::new(client.access().clone());
+    brokers.client = client;
+    Ok(brokers)
+}
+
+/// Like [`connect`], with settings that have been read.
+pub(crate) fn connect_with(access: &ConnectionSettings) -> Result<Client, Failure> {
+    let mut client = Client::new(access);
+    if !client.prefer_current_node()? {
+        print_progress(&format!("warning: {OUTDATED_MESSAGE}"));
+    }
+    Ok(client)
+}
 
 /// Returns the connection settings of a command.
 ///

@@ -26,6 +26,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use serde_json::json;
 
+use super::checked_view::{CheckedView, DESCRIBE_TOPICS_HINT, OUTDATED_MESSAGE};
 use super::layout::ShardLayout;
 use super::plan::{self, Move};
 use super::view::{Partition, View};
@@ -54,7 +55,7 @@ impl ClusterAdmin {
 
     /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
     pub(crate) fn set_replication_factor(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
-        let view = self.read_current_view()?;
+        let view = self.read_view()?;
         let eligible_count = view.eligible().len();
         if replicas > eligible_count {
             return Err(Failure::Refused(format!(
@@ -79,15 +80,18 @@ impl ClusterAdmin {
         // Repeat until the plan is empty, because topics that are created during the drain may still get
         // replicas on the node.
         loop {
-            let view = self.read_view()?;
+            let view = self.read_view_of_all_replicas_on(node)?;
             let moves = drain_plan(&view, node, shrink)?;
             self.mark_draining(node, true)?;
             // A reassignment that was already running may be cancelled, which leaves its replica on the node.
             let is_leaving = |partition: &Partition| {
                 partition.replicas.contains(&node) && !partition.target().contains(&node)
             };
-            if moves.is_empty() && !self.wait_for_reassignments(is_leaving)?.is_target(node) {
-                break;
+            if moves.is_empty() {
+                self.wait_for_reassignments(is_leaving)?;
+                if self.read_view_of_all_replicas_on(node)?.leader_and_replica_counts(node).1 == 0 {
+                    break;
+                }
             }
             let moved = self.reassign_in_batches(&moves, Some(&view))?;
             count += moved;
@@ -132,7 +136,7 @@ impl ClusterAdmin {
 
     /// `cluster move-leader`: the node becomes the preferred leader, and then the leader.
     pub(super) fn move_leader(&mut self, topic: &str, index: i32, node: i32) -> Result<Outcome, Failure> {
-        let view = self.read_current_view()?;
+        let view = self.read_view()?;
         check_node_exists(&view, node)?;
         let Some(partition) = view.partition(topic, index) else {
             return Err(Failure::Refused(format!("there is no partition {topic}-{index}")));
@@ -231,14 +235,38 @@ impl ClusterAdmin {
     }
 
     fn read_view(&mut self) -> Result<View, Failure> {
-        View::read(&mut self.client)
+        Ok(self.read_current_view()?.view)
     }
 
-    /// Reads a view from which a command may conclude that nothing is to be done. A node that is cut off has an outdated one.
-    fn read_current_view(&mut self) -> Result<View, Failure> {
-        let timeout_message =
-            "the node that responds reaches no active controller, so --bootstrap may have to name another";
-        self.wait_until(timeout_message, |view| view.quorum_error.is_none() || view.is_denied)
+    /// Fails if the node has replicas that the view lacks.
+    fn read_view_of_all_replicas_on(&mut self, node: i32) -> Result<View, Failure> {
+        let CheckedView { view, hidden_replicas, .. } = self.read_current_view()?;
+        match hidden_replicas.get(&node) {
+            None => Ok(view),
+            Some(count) => Err(Failure::Refused(format!(
+                "node {node} has {count} replica(s) of topics that this user may not describe, and so cannot move; \
+                 {DESCRIBE_TOPICS_HINT}"
+            ))),
+        }
+    }
+
+    /// Waits for a view that is current. From any other, a command might conclude that nothing is to be done.
+    fn read_current_view(&mut self) -> Result<CheckedView, Failure> {
+        let mut is_first = true;
+        loop {
+            let checked = CheckedView::read(&mut self.client)?;
+            if checked.is_current {
+                return Ok(checked);
+            }
+            if !self.deadline.wait_for_next_poll() {
+                return Err(Failure::NotInTime(format!(
+                    "{OUTDATED_MESSAGE}; timed out (--timeout), start a majority of the nodes and run the command again"
+                )));
+            }
+            if std::mem::take(&mut is_first) {
+                print_progress("waiting for a node that reaches the active controller");
+            }
+        }
     }
 
     fn wait_until(

@@ -7,6 +7,7 @@
 //! ```text
 //! access.rs   connection settings, from the command line and Kafka client properties
 //! view.rs     the state that the cluster reports, as plain data
+//! checked_view.rs  that state from a node that is current, and what the user may not see of it
 //! layout.rs   the shards of each node, and the partitions on them
 //! plan/       plans replica and leader moves (pure)
 //! status/     status and health, as a table or JSON (pure)
@@ -19,6 +20,7 @@
 pub mod access;
 mod balancer;
 pub(crate) mod change;
+pub(crate) mod checked_view;
 mod layout;
 pub mod plan;
 #[doc(hidden)]
@@ -40,6 +42,7 @@ use chronik_text::terminal::{printable, printable_json, printable_lines};
 use serde_json::{Value, json};
 
 pub use self::change::print_progress;
+use self::checked_view::{CheckedView, OUTDATED_MESSAGE};
 use self::layout::ShardLayout;
 use self::view::View;
 use crate::store_view::StoreView;
@@ -191,30 +194,49 @@ pub(crate) fn ignore_broken_pipe(error: io::Error) -> io::Result<()> {
 fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
     let access = access::from_args(&args.client)?;
     let mut client = Client::new(&access);
-    let view = match View::read(&mut client) {
-        Err(Failure::Unreachable(last_error)) => return handle_unreachable(args, &access, last_error),
-        view => view?,
+    let outcome = match args.command {
+        // It queries every node, and reports a bootstrap node that is cut off.
+        ClusterCommand::Health => View::read(&mut client).map(|view| Ok(check_health(view, &access))),
+        _ => CheckedView::read(&mut client).map(|checked| execute_on(args, client, checked)),
     };
+    match outcome {
+        Err(Failure::Unreachable(last_error)) => handle_unreachable(args, &access, last_error),
+        outcome => outcome?,
+    }
+}
+
+fn check_health(view: View, access: &ConnectionSettings) -> Outcome {
+    let (view, responses) = status::query_until_converged(view, access);
+    let conditions = status::conditions::read(&view, &responses, access);
+    let certificate_warnings = status::certificates::expiry_warnings(&view, &responses, access);
+    let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, access));
+    let responding = responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| *node);
+    let stores = StoreView::read_from(&mut Brokers::new(access.clone()), Some(&[]), |node| {
+        responding.clone().any(|responding_node| responding_node == node)
+    });
+    warnings.extend(stores.iter().flat_map(StoreView::warnings));
+    warnings.extend(status::conditions::warnings(&conditions));
+    status::health(&view, &responses, &conditions, certificate_warnings, warnings)
+}
+
+fn execute_on(args: &ClusterArgs, client: Client, checked: CheckedView) -> Result<Outcome, Failure> {
+    let counts_partitions = match &args.command {
+        ClusterCommand::Rebalance { by, .. } => by != "load",
+        command => matches!(command, ClusterCommand::Status | ClusterCommand::Add { rebalance: true, .. }),
+    };
+    checked.hidden_warning().iter().filter(|_| counts_partitions).for_each(|line| print_progress(line));
+    let CheckedView { view, is_current, hidden_replicas } = checked;
+    let access = client.access().clone();
     let mut cluster_admin = change::ClusterAdmin::new(client, args.timeout);
     match &args.command {
         ClusterCommand::Status => {
+            if !is_current {
+                print_progress(&format!("warning: {OUTDATED_MESSAGE}"));
+            }
             let view = status::without_silent_nodes(view, &access);
             let layout = ShardLayout::read(&view, &access);
             let view = status::without_former_leaders(view, &access, |node| layout.shard_count(node) > 0);
-            Ok(balancer::with_summary(status::status(&view, &layout), &view, &access))
-        }
-        ClusterCommand::Health => {
-            let (view, responses) = status::query_until_converged(view, &access);
-            let conditions = status::conditions::read(&view, &responses, &access);
-            let certificate_warnings = status::certificates::expiry_warnings(&view, &responses, &access);
-            let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
-            let responding = responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| *node);
-            let stores = StoreView::read_from(&mut Brokers::new(access.clone()), Some(&[]), |node| {
-                responding.clone().any(|responding_node| responding_node == node)
-            });
-            warnings.extend(stores.iter().flat_map(StoreView::warnings));
-            warnings.extend(status::conditions::warnings(&conditions));
-            Ok(status::health(&view, &responses, &conditions, certificate_warnings, warnings))
+            Ok(balancer::with_summary(status::status(&view, &hidden_replicas, &layout), &view, &access))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
         // wrong, and an empty plan would be reported as success.
@@ -232,7 +254,9 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
         ClusterCommand::MoveLeader { topic, partition, node } => {
             cluster_admin.move_leader(topic, *partition, *node)
         }
-        ClusterCommand::Recover(_) | ClusterCommand::Restore(_) => unreachable!("handled by `run`"),
+        ClusterCommand::Health | ClusterCommand::Recover(_) | ClusterCommand::Restore(_) => {
+            unreachable!("handled by the callers")
+        }
     }
 }
 

@@ -133,8 +133,12 @@ impl View {
     /// # Errors
     /// If no node responds.
     pub fn read(client: &mut Client) -> Result<Self, Failure> {
-        let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
-        let cluster: DescribeClusterResponse = client.send(ApiKey::DescribeCluster, &request)?;
+        let cluster = client.send(ApiKey::DescribeCluster, &cluster_request())?;
+        Self::read_rest(client, &cluster)
+    }
+
+    /// Sends the requests that follow DescribeCluster.
+    pub(super) fn read_rest(client: &mut Client, cluster: &DescribeClusterResponse) -> Result<Self, Failure> {
         // A node whose disk hangs responds to nothing else.
         for broker in cluster.brokers.iter().filter(|broker| !broker.is_fenced) {
             client.add_address(&address(&broker.host, broker.port));
@@ -149,7 +153,7 @@ impl View {
             client.send(ApiKey::ListPartitionReassignments, &request)?;
         reassignments.topics.extend(later.topics);
         let quorum: DescribeQuorumResponse = client.send(ApiKey::DescribeQuorum, &quorum_request())?;
-        Ok(Self::from(&cluster, &metadata, &reassignments, &quorum))
+        Ok(Self::from(cluster, &metadata, &reassignments, &quorum))
     }
 
     /// Builds the view from the four responses.
@@ -312,6 +316,10 @@ impl View {
             self.partitions.iter().filter(|partition| partition.replicas.contains(&node)).count();
         (leader_count, replica_count)
     }
+}
+
+pub(super) fn cluster_request() -> DescribeClusterRequest {
+    DescribeClusterRequest::default().with_include_fenced_brokers(true)
 }
 
 fn quorum_request() -> DescribeQuorumRequest {

@@ -29,7 +29,7 @@ pub fn run(args: &GroupArgs) -> ExitCode {
 }
 
 fn execute(args: &GroupArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::from_args(&args.client)?);
+    let mut brokers = access::connect(&args.client)?;
     match &args.command {
         GroupCommand::List => list(&mut brokers),
         GroupCommand::Describe { group } => describe(&mut brokers, group),

@@ -17,7 +17,7 @@ use kafka_protocol::messages::describe_user_scram_credentials_response::{
 use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, CreateAclsRequest,
     CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest, DescribeAclsResponse,
-    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+    DescribeClusterResponse, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
 use kafka_protocol::protocol::{Decodable, StrBytes};
 
@@ -113,6 +113,7 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
             let rows = vec![row; request.filters.len()];
             encoded(&DeleteAclsResponse::default().with_filter_results(rows), version)
         }
+        ApiKey::DescribeCluster => encoded(&DescribeClusterResponse::default(), version),
         _ => panic!("{api:?}"),
     }
 }

@@ -47,7 +47,7 @@ pub fn run(args: &UserArgs) -> ExitCode {
 
 pub(super) fn execute(args: &UserArgs) -> Result<Outcome, Failure> {
     let access = access::from_args(&args.client)?;
-    let mut client = Client::new(&access);
+    let mut client = access::connect_with(&access)?;
     match &args.command {
         UserCommand::Add { name, mechanism, password } => {
             check_name(name)?;

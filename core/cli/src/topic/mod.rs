@@ -47,7 +47,7 @@ pub fn run(args: &TopicArgs) -> ExitCode {
 }
 
 fn execute(args: &TopicArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::from_args(&args.client)?);
+    let mut brokers = access::connect(&args.client)?;
     match &args.command {
         TopicCommand::Create { topic, partitions, replicas, config: configs, if_not_exists } => {
             let config = |(name, value): &(String, String)| {

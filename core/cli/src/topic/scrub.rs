@@ -19,6 +19,7 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, MetadataResponse};
 use serde_json::json;
 
+use crate::cluster::checked_view::OUTDATED_MESSAGE;
 use crate::cluster::{Failure, Outcome};
 
 const BAR_WIDTH: usize = 30;
@@ -32,19 +33,28 @@ struct Scrub<'a> {
 }
 
 pub(crate) fn run(brokers: &mut Brokers, topic: &str) -> Result<Outcome, Failure> {
+    // An outdated node may not know all partitions and replicas.
+    let is_current = brokers.client.prefer_current_node()?;
     brokers.leaders(topic)?;
     let request = all_topics()
         .with_topics(Some(vec![MetadataRequestTopic::default().with_name(Some(topic_name(topic)))]));
     let metadata: MetadataResponse = brokers.client.send(ApiKey::Metadata, &request)?;
     let mut by_node = BTreeMap::<i32, Vec<i32>>::new();
+    let mut warnings = Vec::new();
     for row in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
-        row.replica_nodes
-            .iter()
-            .for_each(|node| by_node.entry(node.0).or_default().push(row.partition_index));
+        for node in &row.replica_nodes {
+            by_node.entry(node.0).or_default().push(row.partition_index);
+            if !row.isr_nodes.contains(node) {
+                warnings.push(format!(
+                    "node {}, {topic}-{}: the replica is not in sync, so it may lack the newest records",
+                    node.0, row.partition_index
+                ));
+            }
+        }
     }
     let scrub = &Scrub { topic, total_bytes: AtomicU64::new(0), verified_bytes: AtomicU64::new(0) };
-    let access = &brokers.access;
-    let problems: Vec<String> = thread::scope(|scope| {
+    let access = brokers.client.access();
+    let mut problems: Vec<String> = thread::scope(|scope| {
         let threads: Vec<_> = by_node
             .iter()
             .map(|(&node, partitions)| {
@@ -67,18 +77,22 @@ pub(crate) fn run(brokers: &mut Brokers, topic: &str) -> Result<Outcome, Failure
         }
         threads.into_iter().flat_map(|thread| thread.join().expect("a panic ends the process")).collect()
     });
+    problems.extend(
+        (!is_current).then(|| format!("some replicas may not have been verified: {OUTDATED_MESSAGE}")),
+    );
     let (bytes, replicas) =
         (scrub.verified_bytes.load(Ordering::Relaxed), by_node.values().map(Vec::len).sum::<usize>());
-    let text = match problems.len() {
+    let mut text = match problems.len() {
         0 => format!("topic '{topic}' is intact: verified {} in {replicas} replica(s)\n", human_size(bytes)),
         count => format!(
             "{}\ntopic '{topic}' has {count} problem(s); corrupt segments are repaired from other replicas, and `cluster health` lists those that remain\n",
             problems.join("\n")
         ),
     };
+    warnings.iter().for_each(|warning| text.push_str(&format!("warning: {warning}\n")));
     Ok(Outcome::new(
         text,
-        json!({ "topic": topic, "replicas": replicas, "verified_bytes": bytes, "problems": problems }),
+        json!({ "topic": topic, "replicas": replicas, "verified_bytes": bytes, "problems": problems, "warnings": warnings }),
         problems.is_empty(),
     ))
 }

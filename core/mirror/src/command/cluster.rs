@@ -68,7 +68,7 @@ impl View {
 impl ClusterClient {
     pub(super) fn new(args: &MirrorArgs) -> Result<Self, Failure> {
         let deadline = Deadline::after(Duration::from_secs(args.timeout.min(u32::MAX.into())));
-        Ok(Self { brokers: Brokers::new(access::from_args(&args.client)?), deadline })
+        Ok(Self { brokers: access::connect(&args.client)?, deadline })
     }
 
     /// Returns the status of all nodes that respond.

@@ -11,7 +11,6 @@ use std::fmt::Write as _;
 use chronik_core_cli::cluster::view::View;
 use chronik_core_cli::cluster::{Failure, Outcome, access, table};
 use chronik_core_cli::store_view::StoreView;
-use chronik_net_client::brokers::Brokers;
 use chronik_text::size::human_size;
 use chronik_wal::tiered::{Audit, Directory, ObjectKey, ObjectList, Row, StoreRequest, layout};
 use chronik_wal::types::KafkaOffset;
@@ -39,7 +38,7 @@ struct PartitionFindings {
 }
 
 pub(super) fn run(client: &ClientArgs, args: &CheckArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::from_args(client)?);
+    let mut brokers = access::connect(client)?;
     let view = StoreView::read(&mut brokers, None)?;
     let bucket = Bucket::open(&view, &args.store)?;
     if args.delete_orphans

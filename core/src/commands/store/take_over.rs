@@ -4,7 +4,6 @@
 use chronik_core_cli::cluster::{Failure, Outcome, access};
 use chronik_core_cli::store_view::StoreView;
 use chronik_net::codec::ApiKey;
-use chronik_net_client::brokers::Brokers;
 use chronik_net_client::error::error_text;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
@@ -18,7 +17,7 @@ use crate::config::tiering::READ_ONLY;
 const BROKER_RESOURCE: i8 = 4;
 
 pub(super) fn run(client: &ClientArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::from_args(client)?);
+    let mut brokers = access::connect(client)?;
     let store = store_of(&StoreView::read(&mut brokers, Some(&[]))?)?.clone();
     let config = AlterableConfig::default().with_name(READ_ONLY.into()).with_value(Some("false".into()));
     let resource =

@@ -27,7 +27,7 @@ use kafka_protocol::ResponseError;
 
 use super::leader_check::{LEADERS_MAX, wait_for_live_leaders};
 use super::metadata::{MetadataQuery, MetadataReply, TopicKey, TopicSelection, metadata};
-use super::{config_resources, configs, creation, elections, topic_partitions};
+use super::{config_resources, configs, creation, current_metadata, elections, topic_partitions};
 use crate::handlers::cluster;
 use crate::handlers::context::HandlerContext;
 use crate::handlers::data::log_dirs;
@@ -74,9 +74,9 @@ pub async fn handle(
         Request::FindCoordinator(request) => {
             handle_find_coordinator(&context, request, version, listener).await
         }
-        Request::DescribeCluster(request) => {
-            Response::DescribeCluster(cluster::describe_cluster(&snapshot, &request, listener, access))
-        }
+        Request::DescribeCluster(request) => Response::DescribeCluster(
+            current_metadata::describe_cluster(&context, &request, listener, access).await,
+        ),
         Request::DescribeTopicPartitions(request) => Response::DescribeTopicPartitions(
             match topic_partitions::describe_topic_partitions(&snapshot, &request, listener, access) {
                 Ok(response) => response,

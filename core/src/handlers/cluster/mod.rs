@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod config_resources;
 pub(crate) mod configs;
 pub(crate) mod creation;
+pub(crate) mod current_metadata;
 pub(crate) mod elections;
 pub(crate) mod leader_check;
 pub(crate) mod metadata;

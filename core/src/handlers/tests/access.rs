@@ -244,6 +244,22 @@ fn authorized_operations_match_the_acls() {
 }
 
 #[test]
+fn only_a_user_who_may_describe_the_cluster_learns_how_many_replicas_are_hidden() {
+    let mut harness = harness_with_topics(&["a", "b", "c"]);
+    let counts = |harness: &Harness| {
+        let (snapshot, access) = (harness.fixture.snapshot(), harness.access());
+        let counts = crate::handlers::cluster::current_metadata::hidden_replicas(&snapshot, &access);
+        Vec::from_iter(futures_lite::future::block_on(counts))
+    };
+    harness.allow(Describe, Topic, "a");
+    assert_eq!(counts(&harness), []);
+    harness.allow(Describe, Cluster, "");
+    assert_eq!(counts(&harness), [(1, 4), (2, 4), (3, 4)]);
+    harness.allow(Describe, Topic, "*");
+    assert_eq!(counts(&harness), []);
+}
+
+#[test]
 fn describe_topic_partitions_pages_skip_hidden_topics() {
     let mut harness = harness_with_topics(&["a", "b", "c", "d"]);
     harness.allow(Describe, Topic, "a");

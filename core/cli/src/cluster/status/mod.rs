@@ -27,8 +27,10 @@ const LISTED_NAMES_MAX: usize = 10;
 /// Time within which all nodes learn of a new leader.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// `cluster status`.
-pub(super) fn status(view: &View, layout: &ShardLayout) -> Outcome {
+/// `cluster status`. Each node also has its `hidden_replicas`, which the view lacks.
+pub(super) fn status(view: &View, hidden_replicas: &BTreeMap<i32, usize>, layout: &ShardLayout) -> Outcome {
+    let replica_count =
+        |id: i32| view.leader_and_replica_counts(id).1 + hidden_replicas.get(&id).copied().unwrap_or(0);
     let mut text = format!(
         "cluster {}  active controller {}  nodes {} ({} up)  partitions {} ({} offline, {} \
          under-replicated, {} reassigning)\n",
@@ -42,10 +44,10 @@ pub(super) fn status(view: &View, layout: &ShardLayout) -> Outcome {
         view.reassigning().count(),
     );
     let row = |(id, node): (&i32, &Node)| {
-        let (leader_count, replica_count) = view.leader_and_replica_counts(*id);
+        let (leader_count, replica_count) = (view.leader_and_replica_counts(*id).0, replica_count(*id));
         vec![
             id.to_string(),
-            state(view, *id, node),
+            state(node, replica_count),
             node.address.clone(),
             node.rack.clone().unwrap_or_else(|| "-".to_owned()),
             quorum_role(view, *id, node),
@@ -62,6 +64,7 @@ pub(super) fn status(view: &View, layout: &ShardLayout) -> Outcome {
         let shards = layout.shards_of(view, *id);
         let shard_json = |(number, shard): (usize, &ShardUsage)| json!({ "shard": number, "leads": shard.leaders, "holds": shard.replicas, "size_bytes": shard.bytes });
         json["nodes"][at]["shards"] = shards.iter().enumerate().map(shard_json).collect();
+        json["nodes"][at]["holds"] = json!(replica_count(*id));
         let join_cells =
             |cell: fn(&ShardUsage) -> String| shards.iter().map(cell).collect::<Vec<_>>().join(" ");
         rows.extend((shards.len() > 1).then(|| {
@@ -81,10 +84,10 @@ pub(super) fn status(view: &View, layout: &ShardLayout) -> Outcome {
     Outcome { text, json, is_ok: !view.is_denied }
 }
 
-fn state(view: &View, id: i32, node: &Node) -> String {
+fn state(node: &Node, replica_count: usize) -> String {
     let state = if node.is_up { "up" } else { "down" };
     match node.is_draining {
-        true if view.is_drained(id) => format!("{state}, drained"),
+        true if replica_count == 0 => format!("{state}, drained"),
         true => format!("{state}, draining"),
         false => state.to_owned(),
     }

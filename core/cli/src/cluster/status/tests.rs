@@ -32,7 +32,7 @@ fn metadata_with_leaders(leaders: &[i32]) -> Result<MetadataResponse, String> {
 }
 
 fn status(view: &View) -> Outcome {
-    super::status(view, &ShardLayout::default())
+    super::status(view, &BTreeMap::new(), &ShardLayout::default())
 }
 
 fn health(view: &View, responses: &Responses, certificates: Vec<String>) -> Outcome {

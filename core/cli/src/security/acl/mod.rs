@@ -31,11 +31,11 @@ pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
     match &args.command {
         AclCommand::Add(rule) => {
             let bindings = rules::bindings(rule).map_err(Failure::Refused)?;
-            add(&mut Client::new(&access::from_args(&args.client)?), &bindings)
+            add(&mut access::connect(&args.client)?.client, &bindings)
         }
         AclCommand::List { principal, resources } => {
             let filters = rules::list_filters(principal, resources);
-            let bindings = find(&mut Client::new(&access::from_args(&args.client)?), &filters)?;
+            let bindings = find(&mut access::connect(&args.client)?.client, &filters)?;
             if bindings.is_empty() {
                 print_progress("there is no matching ACL");
             }
@@ -44,7 +44,7 @@ pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
         }
         AclCommand::Delete { principal, rule } => {
             let filters = rules::delete_filters(principal, rule).map_err(Failure::Refused)?;
-            delete(&mut Client::new(&access::from_args(&args.client)?), &filters)
+            delete(&mut access::connect(&args.client)?.client, &filters)
         }
     }
 }

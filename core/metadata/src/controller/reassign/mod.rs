@@ -258,12 +258,8 @@ impl Controller {
     ) -> Plan<UnregisterBrokerResponse> {
         let node = NodeId(request.broker_id.0);
         let mut response = UnregisterBrokerResponse::default().with_error_message(None);
-        let partitions = || self.speculative.topics().values().flat_map(|topic| &topic.partitions);
-        let is_needed = request.unknown_tagged_fields.contains_key(&tags::DRAINING)
-            && self.speculative.brokers().contains_key(&node)
-            && partitions().any(|partition| partition.target().iter().any(|replica| replica.node == node));
-        let drained = if is_needed && !self.is_retry(context) { self.check_drained(node) } else { Ok(()) };
-        match drained.and_then(|()| self.check_unregistration(node, context)) {
+        let must_be_drained = request.unknown_tagged_fields.contains_key(&tags::DRAINING);
+        match self.check_unregistration(node, must_be_drained, context) {
             Ok(()) => {
                 let is_registered = self.speculative.brokers().contains_key(&node);
                 let commands: Vec<Command> =
@@ -278,7 +274,12 @@ impl Controller {
         }
     }
 
-    fn check_unregistration(&self, node: NodeId, context: &PlanContext<'_>) -> Result<(), EntryError> {
+    fn check_unregistration(
+        &self,
+        node: NodeId,
+        must_be_drained: bool,
+        context: &PlanContext<'_>,
+    ) -> Result<(), EntryError> {
         if self.is_retry(context) {
             return Ok(());
         }
@@ -290,7 +291,10 @@ impl Controller {
             let message = format!("Broker {node} is the last one in the cluster and cannot be unregistered");
             return Err(EntryError::new(ResponseError::InvalidRequest, message));
         }
+        let mut partitions = self.speculative.topics().values().flat_map(|topic| &topic.partitions);
+        let is_target = |partition: &Partition| partition.target().iter().any(|replica| replica.node == node);
         match context.snapshot.fenced.contains(&node) {
+            true if must_be_drained && partitions.any(is_target) => self.check_drained(node),
             true => Ok(()),
             false => self.check_drained(node).and_then(|()| self.check_majority_without(node, context)),
         }

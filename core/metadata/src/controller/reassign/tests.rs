@@ -155,7 +155,9 @@ fn the_remove_command_unregisters_no_broker_with_replicas_even_if_it_is_down() {
         .with_unknown_tagged_field(tags::DRAINING, Vec::new().into());
     let plan =
         fixture.with_context(None, |controller, context| controller.plan_unregistration(&request, context));
-    assert!(fixture.commit(plan).error_message.unwrap_or_default().contains("move them away first"));
+    let response = fixture.commit(plan);
+    assert_eq!(response.error_code, ResponseError::InvalidRequest.code());
+    assert!(response.error_message.unwrap_or_default().contains("move them away first"));
     assert_eq!(unregister(&mut fixture, 3, None).0, 0);
 }
 

@@ -56,8 +56,8 @@ const IDENTITY_WAIT: Duration = Duration::from_secs(10);
 const CHUNK_TIMEOUT_MS: i32 = 30_000;
 
 pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, Failure> {
-    let access = access::from_args(&cluster.client)?;
-    let mut brokers = Brokers::new(access.clone());
+    let mut brokers = access::connect(&cluster.client)?;
+    let access = brokers.access.clone();
     let (mut store_view, identity_deadline) =
         (StoreView::read(&mut brokers, Some(&[]))?, Deadline::after(IDENTITY_WAIT));
     while !store_of(&store_view)?.is_identified

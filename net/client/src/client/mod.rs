@@ -4,6 +4,9 @@
 //! The client remembers every address it has learned, so the next request fails over when its node becomes
 //! unavailable. Any node can serve any request, and forwards changes to the active controller.
 
+#[doc(hidden)]
+pub mod current_node;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::thread::sleep;
@@ -76,6 +79,16 @@ impl Client {
         api: ApiKey,
         request: &A,
     ) -> Result<B, Error> {
+        self.send_if_supported(api, request)?
+            .map_err(|address| Error::Refused(format!("{address} does not support {}", api.name())))
+    }
+
+    /// Like [`Self::send`]. The inner error is the address of a node that does not support the API.
+    fn send_if_supported<A: Encodable + Message, B: Decodable>(
+        &mut self,
+        api: ApiKey,
+        request: &A,
+    ) -> Result<Result<B, String>, Error> {
         let mut last_error = String::new();
         for round in 0..ROUNDS_MAX {
             if round > 0 {
@@ -86,11 +99,9 @@ impl Client {
                 match self.send_to_address(&address, api, request) {
                     Ok(Some(response)) => {
                         self.has_connected = true;
-                        return Ok(response);
+                        return Ok(Ok(response));
                     }
-                    Ok(None) => {
-                        return Err(Error::Refused(format!("{address} does not support {}", api.name())));
-                    }
+                    Ok(None) => return Ok(Err(address)),
                     Err(error) if is_authentication_failure(&error) => {
                         return Err(Error::Refused(format!("{address}: {error}")));
                     }

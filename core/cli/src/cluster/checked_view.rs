@@ -1,0 +1,63 @@
+//! A [`View`] together with what it may lack: recent changes, and the topics that the user may not describe.
+//!
+//! Invariant: a command concludes that nothing is left to do only from a view that is current and complete.
+
+use std::collections::BTreeMap;
+
+use chronik_net_client::client::Client;
+use chronik_net_client::client::current_node::is_current;
+use chronik_net_codec::tags;
+
+use super::Failure;
+use super::view::{View, cluster_request};
+
+/// Says that no node has caught up with the active controller.
+pub(crate) const OUTDATED_MESSAGE: &str =
+    "no node that responds reaches an active controller, so the metadata may be outdated";
+
+/// How a user gets to see all topics.
+pub(super) const DESCRIBE_TOPICS_HINT: &str = "a super user can allow it: chronik-server acl add --allow-principal \
+    User:NAME --operation Describe --topic '*'";
+
+/// The view of a node whose metadata is current, if there is one.
+pub(super) struct CheckedView {
+    pub(super) view: View,
+    /// Whether the view has every change that was acknowledged before it was read.
+    pub(super) is_current: bool,
+    /// By node, the number of replicas that the view lacks because of ACLs. No entry is 0.
+    pub(super) hidden_replicas: BTreeMap<i32, usize>,
+}
+
+impl CheckedView {
+    /// Queries the cluster, and leaves the client connected to the node that responded.
+    pub(super) fn read(client: &mut Client) -> Result<Self, Failure> {
+        let Some(cluster) = client.describe_on_current_node(&cluster_request())? else {
+            return Err(Failure::Refused("the broker does not support DescribeCluster".to_owned()));
+        };
+        let checked_address = client.connected_address().map(str::to_owned);
+        let view = View::read_rest(client, &cluster)?;
+        let hidden_replicas = cluster.brokers.iter().filter_map(|broker| {
+            let count = broker.unknown_tagged_fields.get(&tags::CURRENT_METADATA)?.first_chunk()?;
+            Some((broker.broker_id.0, u32::from_be_bytes(*count) as usize))
+        });
+        Ok(Self {
+            is_current: is_current(&cluster)
+                && client.connected_address() == checked_address.as_deref()
+                // An older version does not check its metadata, but describes the quorum only through the controller.
+                && (view.quorum_error.is_none() || view.is_denied),
+            hidden_replicas: hidden_replicas.collect(),
+            view,
+        })
+    }
+
+    /// Returns a warning if the view lacks replicas.
+    pub(super) fn hidden_warning(&self) -> Option<String> {
+        let count: usize = self.hidden_replicas.values().sum();
+        (count > 0).then(|| {
+            format!(
+                "warning: the partitions of {count} replica(s) are left out, because this user may not describe their \
+                 topics; {DESCRIBE_TOPICS_HINT}"
+            )
+        })
+    }
+}

@@ -1,0 +1,34 @@
+//! Commands do not believe a bootstrap node that is cut off from the other nodes.
+
+use super::*;
+
+#[test]
+fn commands_switch_from_a_bootstrap_node_that_is_cut_off() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("cut-off-bootstrap", Options::five_nodes().with_proxies());
+    cluster.create_on_nodes("t", &[&[2]], &[]);
+    cluster.create_on_nodes("deleted", &[&[2]], &[]);
+    cluster.network_faults().isolate(1, &[2, 3, 4, 5]);
+    let run = |cluster: &Cluster, node: i32, line: &str| {
+        let mut command = Command::new(server_binary());
+        program::run(line, command.args(line.split(' ')).args(["--bootstrap", &cluster.address(node)]))
+    };
+    cluster.wait("node 1 is fenced", FORMATION_TIMEOUT, |cluster| {
+        cluster.view(2).is_some_and(|view| view.brokers.len() == 4)
+    });
+    for line in ["topic alter t --replicas 4", "topic create added --replicas 4", "topic delete deleted"] {
+        run(&cluster, 2, line);
+    }
+    let topics = run(&cluster, 1, "topic list");
+    assert!(topics.contains("added") && !topics.contains("deleted"), "{topics}");
+    let scrub = run(&cluster, 1, "topic scrub t");
+    assert!(scrub.contains("in 4 replica(s)"), "{scrub}");
+    let status = run(&cluster, 1, "cluster status");
+    assert!(status.contains("nodes 5 (4 up)"), "{status}");
+    // Node 1 still believes that the topic has one replica.
+    run(&cluster, 1, "topic alter t --replicas 1");
+    let scrub = run(&cluster, 2, "topic scrub t");
+    assert!(scrub.contains("in 1 replica(s)"), "{scrub}");
+    cluster.network_faults().heal();
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+}
