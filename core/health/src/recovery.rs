@@ -22,6 +22,8 @@ pub struct RecoveryRequest {
     /// Whether a copy that an earlier recovery has chosen gives way to an intact survivor if it cannot be repaired. That
     /// copy may have acknowledged records since, so only an operator requests this.
     pub replaces_unrepairable_copy: bool,
+    /// Whether it comes from ElectLeaders, whose response cannot say what may be lost.
+    pub is_unclean_election: bool,
     /// The internal partitions that `log repair` has shortened on the sending node. If there are any, the request only
     /// announces that.
     pub repaired: Vec<(String, i32)>,
@@ -66,6 +68,10 @@ pub struct PartitionRecovery {
     pub committed_offset: i64,
     /// The nodes whose copies are given up.
     pub abandoned_nodes: Vec<i32>,
+    /// Those of them that are registered with an older version, which does not notice a pause. If they are only paused or
+    /// cut off, they can acknowledge records after the recovery, and those are lost.
+    #[serde(default)]
+    pub older_nodes: Vec<i32>,
     /// The nodes that it is then copied to.
     pub replicas: Vec<i32>,
     /// The nodes that have the files of an earlier replica, which may have more records. They are kept, but not used.

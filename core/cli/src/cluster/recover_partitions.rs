@@ -90,6 +90,7 @@ impl RecoverPartitionsArgs {
             accepts_loss: self.accept_loss,
             discards_objects: self.discard_objects,
             replaces_unrepairable_copy: self.use_survivor,
+            is_unclean_election: false,
             repaired: Vec::new(),
         }
     }
@@ -277,6 +278,11 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
         true => format!("ALL RECORDS SINCE THE EARLIER RECOVERY, and {lost}"),
         false => lost,
     };
+    let older_nodes = list(&result.older_nodes);
+    let lost = match older_nodes.is_empty() {
+        true => lost,
+        false => format!("{lost}; also any that node(s) {older_nodes} acknowledge AFTER THE RECOVERY"),
+    };
     vec![
         name(result),
         list(result.node.as_slice()),
@@ -285,6 +291,18 @@ fn row(result: &PartitionRecovery) -> Vec<String> {
         list(&result.abandoned_nodes),
         list(&result.replicas),
     ]
+}
+
+/// Returns one warning for each node of an older version that is given up.
+fn older_node_warnings(affected: &[&PartitionRecovery]) -> Vec<String> {
+    let nodes = BTreeSet::from_iter(affected.iter().flat_map(|result| &result.older_nodes));
+    let warning = |node: &i32| {
+        format!(
+            "node {node} runs an older version. If it is only paused or cut off, it can acknowledge records for its \
+             partitions after the recovery, which are then lost: power it off first, and do not resume it"
+        )
+    };
+    nodes.into_iter().map(warning).collect()
 }
 
 /// Formats the results, of which the `unconfirmed` ones are only plans, because the request has failed.
@@ -296,7 +314,7 @@ fn outcome(
 ) -> Outcome {
     let (recovered, blocked): (Vec<_>, Vec<_>) = results.iter().partition(|result| is_recovered(result));
     let affected = Vec::from_iter(results.iter().filter(|result| has_loss(result)));
-    let mut warnings = Vec::new();
+    let mut warnings = older_node_warnings(&affected);
     let mut text = String::new();
     if !affected.is_empty() {
         let header = ["PARTITION", "CONTINUES ON", "KEEPS", "MAY LOSE", "GIVES UP NODES", "NEW REPLICAS"];
@@ -308,7 +326,7 @@ fn outcome(
                 .to_owned(),
         );
         warnings.push(
-            "switch off the nodes that are given up: one that runs, but is cut off, may still accept records"
+            "switch off the nodes that are given up: one that is only cut off or paused may still accept records"
                 .to_owned(),
         );
         warnings.push(
@@ -421,6 +439,34 @@ fn outcome(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_loss_on_a_node_of_an_older_version_is_shown() {
+        let args = RecoverPartitionsArgs {
+            topic: Vec::new(),
+            partition: Vec::new(),
+            dead_nodes: vec![4, 5],
+            dry_run: true,
+            accept_loss: false,
+            discard_objects: false,
+            use_survivor: false,
+        };
+        for older_nodes in [vec![5], Vec::new()] {
+            let result = json!({
+                "topic": "t", "partition": 0, "action": "keep_copy", "node": 3, "start_offset": 0, "end_offset": 0,
+                "abandoned_nodes": [4, 5], "older_nodes": older_nodes, "replicas": [3, 1, 2],
+            });
+            let results: [PartitionRecovery; 1] = [serde_json::from_value(result).unwrap()];
+            let Outcome { text, json, .. } = outcome(&args, (&results, &[]), &[], None);
+            let is_expected = !older_nodes.is_empty();
+            assert_eq!(text.contains("node(s) 5 acknowledge AFTER THE RECOVERY"), is_expected, "{text}");
+            for part in ["node 5 runs an older version", "power it off first"] {
+                assert_eq!(text.contains(part), is_expected, "{text}");
+                assert_eq!(json["warnings"].to_string().contains(part), is_expected, "{json}");
+            }
+            assert_eq!(json["partitions"][0]["older_nodes"], json!(older_nodes));
+        }
+    }
 
     #[test]
     fn the_loss_of_a_partition_that_awaits_a_repair_is_shown() {

@@ -34,6 +34,10 @@ use crate::snapshot::{Snapshot, TopicView};
 use crate::state::{MetadataState, Partition, Topic};
 use crate::store::StoreChange;
 
+/// The UUID version of the incarnation ids that releases without partition recovery register. Later ones register
+/// version 8 (`net/src/peer/start_id.rs`). A node that is down has no connection whose protocol level could be read instead.
+const OLDER_INCARNATION_VERSION: usize = 4;
+
 /// A partition that a request selects.
 struct Selected<'a> {
     topic: &'a Topic,
@@ -117,7 +121,7 @@ impl Controller {
                 None => one.partition.target().iter().map(|replica| replica.node).collect(),
             };
             let Some((mut result, source)) =
-                decide(&one, &evidence, &wanted, keeps_objects, &mut substitutes)
+                decide((&before, request), &one, &evidence, &wanted, keeps_objects, &mut substitutes)
             else {
                 continue;
             };
@@ -321,6 +325,7 @@ fn holders(state: &MetadataState, copies: &[Replica]) -> BTreeSet<NodeId> {
 
 /// Returns what happens to a partition, and the replica that it continues from. Returns `None` if it needs no recovery.
 fn decide(
+    (state, request): (&MetadataState, &RecoveryRequest),
     one: &Selected<'_>,
     evidence: &Evidence<'_>,
     wanted: &[NodeId],
@@ -344,6 +349,7 @@ fn decide(
         end_offset: 0,
         committed_offset: 0,
         abandoned_nodes: Vec::new(),
+        older_nodes: Vec::new(),
         replicas: Vec::new(),
         nodes_with_earlier_files: nodes.iter().filter(has_earlier_files).map(|node| node.0).collect(),
         nodes_with_corrupt_copies: nodes.iter().filter(is_corrupt).map(|node| node.0).collect(),
@@ -399,6 +405,10 @@ fn decide(
             (RecoveryAction::AwaitsRepair, on_node.map(|replica| (node, replica.peer)).max())
         }
     };
+    let down_nodes = Vec::from_iter(nodes.difference(evidence.live_nodes).copied());
+    if let Some(reason) = down_nodes.iter().find_map(|node| reason_to_keep(state, request, *node)) {
+        return Some((PartitionRecovery { reason: Some(reason), ..result }, None));
+    }
     let replicas = substitutes.replace_missing(wanted, source.map(|(node, _)| node));
     let first_live = || replicas.iter().copied().find(|node| evidence.live_nodes.contains(node));
     let Some(node) = source.map(|(node, _)| node).or_else(first_live) else {
@@ -411,9 +421,36 @@ fn decide(
         .filter(|node| !evidence.live_nodes.contains(node) || !evidence.holders.contains(node))
         .map(|node| node.0)
         .collect();
+    result.older_nodes =
+        down_nodes.iter().filter(|node| runs_older_version(state, **node)).map(|node| node.0).collect();
     result.replicas =
         if replicas.is_empty() { vec![node.0] } else { replicas.iter().map(|node| node.0).collect() };
     Some((result, source.map(|(_, peer)| peer)))
+}
+
+/// Returns whether a node is registered with a version that goes on acknowledging records after a pause (rule 27).
+fn runs_older_version(state: &MetadataState, node: NodeId) -> bool {
+    let broker = state.brokers().get(&node);
+    broker.is_some_and(|broker| broker.incarnation.get_version_num() == OLDER_INCARNATION_VERSION)
+}
+
+/// Returns why a request must not give up a node that is down, if it must not.
+fn reason_to_keep(state: &MetadataState, request: &RecoveryRequest, node: NodeId) -> Option<String> {
+    if request.dead_nodes.contains(&node.0) {
+        return None;
+    }
+    let version = if runs_older_version(state, node) {
+        "runs an older version"
+    } else if request.is_unclean_election && !state.brokers().contains_key(&node) {
+        // The metadata keeps no incarnation id of an unregistered node.
+        "is unregistered, and may run an older version"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "node {node} {version}. If it is only paused or cut off, it can acknowledge records after a recovery, which are \
+         then lost: power it off first, and name it in --dead-nodes"
+    ))
 }
 
 /// Returns the commands that replace a node's replica by a new one, for which no other replica waits.

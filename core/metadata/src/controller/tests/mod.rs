@@ -2,6 +2,7 @@
 //! retries.
 
 mod alter_configs;
+mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
 

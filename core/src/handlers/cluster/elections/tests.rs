@@ -133,6 +133,7 @@ fn an_unclean_election_reports_what_the_controller_has_decided() {
         start_offset: 0,
         end_offset: 0,
         abandoned_nodes: Vec::new(),
+        older_nodes: Vec::new(),
         replicas: Vec::new(),
         nodes_with_corrupt_copies: Vec::new(),
         may_have_objects: false,

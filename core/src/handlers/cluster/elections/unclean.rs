@@ -27,8 +27,12 @@ pub(super) async fn elect(context: &Rc<HandlerContext>, rows: &mut [Row], is_for
     if partitions.is_empty() && !is_for_all {
         return;
     }
-    let mut run =
-        RecoveryRun::new(RecoveryRequest { partitions, accepts_loss: true, ..RecoveryRequest::default() });
+    let mut run = RecoveryRun::new(RecoveryRequest {
+        partitions,
+        accepts_loss: true,
+        is_unclean_election: true,
+        ..RecoveryRequest::default()
+    });
     let mut failure = None;
     while let Some(request) = run.next_request().filter(|_| failure.is_none()) {
         match send(context, &request, timeout_ms).await {
