@@ -122,7 +122,7 @@ fn the_command_does_what_the_status_suggests() {
     }
     wait(&cluster, "node 1 leads fewer hot partitions", || counts(&cluster, "hot", 1).1 < 6);
     browser.wait_for("/balancer", "takes load off node 1");
-    assert!((1..=3).any(|node| move_count(node) > 0.0));
+    wait(&cluster, "the move is counted", || (1..=3).any(|node| move_count(node) > 0.0));
     finish(&cluster, load);
 }
 

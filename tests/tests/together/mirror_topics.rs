@@ -445,7 +445,12 @@ fn a_source_broker_that_is_cut_off_hides_no_topic_from_a_promotion() {
     });
     let (code, text) = run_cli(&source.address(2), "topic create second --partitions 1 --replicas 1");
     assert_eq!(code, 0, "{text}");
-    let leader = source.view(2).expect("node 2 responds").topics["second"][&0].leader;
+    let mut leader = -1;
+    source.wait("nodes 2 and 3 agree on the leader", FORMATION_TIMEOUT, |source| {
+        let leader_on = |node: i32| source.view(node)?.leaders("second")?.get(&0).copied();
+        leader = leader_on(2).unwrap_or(-1);
+        [2, 3].contains(&leader) && leader_on(3) == Some(leader)
+    });
     produce(&mut source.connect(leader), "second", 0, &["a"]);
     run_mirror_ok(mirror_address, "promote --all");
     assert_eq!(records(&mut mirror.connect(), "second", 0).len(), 1);

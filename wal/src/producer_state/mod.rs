@@ -484,10 +484,8 @@ impl ProducerTable {
     #[doc(hidden)]
     #[must_use]
     pub fn has_expired(&self, wall_ms: i64) -> bool {
-        self.producers.values().any(|producer| {
-            !producer.is_exempt_from_expiry()
-                && wall_ms.saturating_sub(producer.applied_wall_ms) >= self.limits.expiration_ms
-        })
+        let mut producers = self.producers.values();
+        producers.any(|one| one.is_expired(one.applied_wall_ms, wall_ms, self.limits.expiration_ms))
     }
 
     /// Removes the producers that have been idle for `producer.id.expiration.ms`, and returns their number.
@@ -512,9 +510,7 @@ impl ProducerTable {
     fn remove_expired(&mut self, wall_ms: i64, time_ms: impl Fn(&Producer) -> i64) -> usize {
         let before = self.producers.len();
         let expiration_ms = self.limits.expiration_ms;
-        self.producers.retain(|_, producer| {
-            producer.is_exempt_from_expiry() || wall_ms.saturating_sub(time_ms(producer)) < expiration_ms
-        });
+        self.producers.retain(|_, producer| !producer.is_expired(time_ms(producer), wall_ms, expiration_ms));
         before - self.producers.len()
     }
 

@@ -119,6 +119,11 @@ impl Producer {
         self.epoch == NO_PRODUCER_EPOCH && !self.is_exempt_from_expiry()
     }
 
+    /// Whether the producer expires at `wall_ms`, if it was last active at `active_ms`.
+    pub(super) fn is_expired(&self, active_ms: i64, wall_ms: i64, expiration_ms: i64) -> bool {
+        !self.is_exempt_from_expiry() && wall_ms.saturating_sub(active_ms) >= expiration_ms
+    }
+
     /// Whether the producer must not expire, regardless of its age.
     pub(super) fn is_exempt_from_expiry(&self) -> bool {
         !self.in_flight.is_empty() || self.transaction_start.is_some()

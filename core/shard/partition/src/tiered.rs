@@ -85,6 +85,12 @@ impl Partition {
         self.objects().is_some_and(|list| list.local_start() > self.log_start)
     }
 
+    /// Returns whether some retained records may be in the store only, and disabling tiered storage may not delete them.
+    #[doc(hidden)]
+    pub fn must_keep_objects(&self) -> bool {
+        self.depends_on_store() && !self.config.tiering.deletes_on_disable
+    }
+
     /// Returns whether retention applies to the objects. Otherwise they are only a backup.
     pub fn is_retained_in_store(&self) -> bool {
         self.config.tiering.is_enabled || self.depends_on_store()

@@ -1,8 +1,9 @@
 //! Names the nodes that run on a data directory which another one has replaced, while the metadata quorum has no leader.
 //! They cannot vote (core/docs/safety.md, rule 8), which looks like a lost majority although no disk is lost.
 //!
-//! Shard 0 only. A registered node refuses the connections of such a node. After a restart of all nodes none is registered,
-//! and the evidence is in the vote requests: each directory has its own peer id, and a later directory has a higher one.
+//! Shard 0 only. A registered node refuses the connections of such a node until it finds that it has no controller. Then,
+//! and after a restart of all nodes, the evidence is in the vote requests: each directory has its own peer id, and a later
+//! directory has a higher one.
 //!
 //! Invariant: the evidence is only reported. No decision depends on it.
 
@@ -27,6 +28,23 @@ pub(super) struct ReplacedDirectories {
 }
 
 impl Shard {
+    /// Returns whether the metadata quorum has a leader whose peer id is in this node's metadata. A leader on a directory
+    /// that this node does not know yet has a later id. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_known_controller(&self) -> bool {
+        let Some(controller) = &self.controller else { return false };
+        match self.context.driver.leadership(RaftGroupId::METADATA) {
+            Some(Leadership::Leader { .. } | Leadership::Elected { .. }) => true,
+            Some(Leadership::Follower { leader, .. }) => {
+                let members = controller.state.metadata_replicas();
+                let mut nodes = controller.state.brokers().keys();
+                nodes.any(|node| members.of_node(*node).is_some_and(|member| member.peer == leader))
+            }
+            Some(Leadership::Unknown { .. }) | None => false,
+        }
+    }
+
     /// Records that the connection to `peer` has come up, closed or failed, which outdates the evidence from that node.
     /// `refused_node` is the side whose data directory was refused, if any. Internal.
     #[doc(hidden)]

@@ -232,8 +232,7 @@ impl ShardContext {
     pub(crate) fn is_upload_enabled(&self, partition: &Partition) -> bool {
         let tiering = &partition.config.tiering;
         // A compacted partition that still reads from the store gets no new backup, so its objects must stay complete.
-        let keeps_objects =
-            partition.is_compacted() && partition.depends_on_store() && !tiering.deletes_on_disable;
+        let keeps_objects = partition.is_compacted() && partition.must_keep_objects();
         ((tiering.is_enabled || keeps_objects) && !tiering.is_copy_disabled)
             || self.is_backup_enabled(partition)
     }

@@ -364,9 +364,7 @@ impl Storage {
     fn report_partly_tiered(&mut self, context: &ShardContext, groups: &[RaftGroupId]) {
         let known = std::mem::take(&mut self.compactor.partly_tiered);
         let partitions = groups.iter().filter_map(|group| context.partitions.get(group));
-        for partition in
-            partitions.filter(|one| one.depends_on_store() && !one.config.tiering.deletes_on_disable)
-        {
+        for partition in partitions.filter(|one| one.must_keep_objects()) {
             self.compactor.partly_tiered.insert(partition.group, partition.files.bytes());
             if !known.contains_key(&partition.group) {
                 tracing::warn!(

@@ -8,8 +8,8 @@
 //! connection from that node closes.
 //!
 //! Reading order: `peers/wire/mod.rs` (frame contents), `peers/members/mod.rs` (which nodes to connect to), this file,
-//! `presence.rs` (whether a node is currently alive), `admission.rs` (whether this one was removed), `relay.rs` (the requests of
-//! a console).
+//! `presence.rs` (whether a node is currently alive), `admission.rs` (whether this one was removed), `directory_check.rs`
+//! (whether it may refuse others), `relay.rs` (the requests of a console).
 //!
 //! Invariants:
 //! - Sending never waits. If a connection's send queue is full, the frame is dropped and counted, and Raft
@@ -21,6 +21,7 @@ pub(crate) use members::address;
 pub(crate) use presence::NodeProbe;
 
 mod admission;
+mod directory_check;
 mod members;
 mod presence;
 pub(crate) mod relay;
@@ -53,6 +54,7 @@ use chronik_wal::types::{NodeId, PeerId, ShardId};
 use uuid::Uuid;
 
 use self::admission::{Admission, Exclusion, PeerResponse};
+use self::directory_check::DirectoryCheck;
 use self::members::Addresses;
 use self::vote_gate::VoteGate;
 use crate::config::endpoint::Endpoint;
@@ -156,9 +158,11 @@ impl PeerNetwork {
         self.registry.security().replace(tls);
     }
 
-    fn set_members(&self, snapshot: &Snapshot) {
+    fn set_members(&self, snapshot: &Snapshot, check: &DirectoryCheck) {
         self.registry.set_registrations(registrations(snapshot));
-        self.registry.set_members(members::members(&self.configured_peers, snapshot, self.incarnation));
+        let mut members = members::members(&self.configured_peers, snapshot, self.incarnation);
+        members.is_outdated |= check.is_suspended();
+        self.registry.set_members(members);
     }
 }
 
@@ -216,6 +220,7 @@ pub struct Peers {
     /// The time at which an established connection last went down, by node.
     disconnected_at_ms: RefCell<BTreeMap<NodeId, u64>>,
     admission: RefCell<Admission>,
+    directory_check: RefCell<DirectoryCheck>,
     vote_gate: RefCell<VoteGate>,
     /// The handshakes of the nodes that have accepted this shard's connection.
     connected: RefCell<BTreeMap<NodeId, PeerInfo>>,
@@ -224,7 +229,7 @@ pub struct Peers {
     stats: Cell<PeerStats>,
     /// The handler of the requests of consoles.
     serve: OnceCell<relay::RelayHandler>,
-    /// This thread's shard. Used only for [`Shard::record_handshake`].
+    /// This thread's shard. Used only for [`Shard::record_handshake`] and [`Shard::has_known_controller`].
     own_shard: RefCell<Weak<RefCell<Shard>>>,
 }
 
@@ -250,6 +255,7 @@ impl Peers {
             addresses: RefCell::default(),
             disconnected_at_ms: RefCell::default(),
             admission: RefCell::default(),
+            directory_check: RefCell::default(),
             vote_gate: RefCell::default(),
             connected: RefCell::default(),
             applied_snapshot: RefCell::default(),
@@ -423,7 +429,8 @@ impl Peers {
             network.registry.raise_min_version(COMPACTION_FROM);
         }
         if self.shard == ShardId(0) {
-            network.set_members(snapshot);
+            self.directory_check.borrow_mut().on_metadata(snapshot);
+            network.set_members(snapshot, &self.directory_check.borrow());
             self.admission.borrow_mut().on_metadata(snapshot, network.incarnation);
         }
         let known = members::known_addresses(network.node, &network.configured_peers, snapshot);
@@ -480,6 +487,35 @@ impl Peers {
         shard.borrow_mut().record_handshake(node, refusal.map(|(refused_node, _)| refused_node));
     }
 
+    /// Records whether a connection's event shows that `node` runs on another directory than the registered one.
+    fn record_directory(&self, node: NodeId, event: &LinkEvent) {
+        let Some(snapshot) = self.applied_snapshot.borrow().clone() else { return };
+        let mut check = self.directory_check.borrow_mut();
+        match event {
+            LinkEvent::Up(peer) => check.on_connected(&snapshot, node, peer.directory),
+            LinkEvent::Down { reason: DownReason::RefusedByUs(rejection), .. }
+                if rejection.code == RejectionCode::Directory && !is_outdated_copy(rejection) =>
+            {
+                check.on_refused(&snapshot, node);
+            }
+            LinkEvent::Down { .. } => check.on_absent(node),
+        }
+    }
+
+    /// Suspends or resumes the check of the peers' directories. Called before each step, because no event reports the
+    /// loss of the active controller.
+    pub(crate) fn update_directory_check(&self) {
+        let has_known_controller =
+            || self.own_shard.borrow().upgrade().is_none_or(|shard| shard.borrow().has_known_controller());
+        let mut check = self.directory_check.borrow_mut();
+        if check.update(has_known_controller)
+            && let Some(network) = &self.network
+            && let Some(snapshot) = &*self.applied_snapshot.borrow()
+        {
+            network.set_members(snapshot, &check);
+        }
+    }
+
     /// Records a connection's event, and acts if it shows that this node was removed from the cluster or replaced.
     fn check_admission(&self, node: NodeId, event: &LinkEvent) {
         let response = match event {
@@ -531,6 +567,7 @@ impl Peers {
             }
             if peers.shard == ShardId(0) {
                 peers.record_handshake(node, &event);
+                peers.record_directory(node, &event);
                 peers.check_admission(node, &event);
             }
             if let LinkEvent::Up(peer) = &event {

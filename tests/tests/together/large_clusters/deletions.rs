@@ -11,7 +11,7 @@ fn a_deletion_warns_only_if_unreachable_nodes_have_the_majority_of_a_partition()
     cluster.create_on_nodes("majority", &[&[1, 4, 5]], &[]);
     [4, 5].into_iter().for_each(|node| cluster.kill(node));
     cluster.wait("both nodes are fenced", FORMATION_TIMEOUT, |cluster| {
-        cluster.view(1).is_some_and(|view| view.brokers.len() == 3)
+        (1..=3).all(|node| cluster.view(node).is_some_and(|view| view.brokers.len() == 3))
     });
     for (topic, has_warning) in [("one", true), ("minority", false), ("majority", true)] {
         let (code, output) = cluster.try_command(&format!("topic delete {topic}"));

@@ -57,7 +57,7 @@ fn nodes_on_replaced_directories_are_named_while_there_is_no_active_controller()
         }
     };
 
-    // Nodes 4 and 5 are still registered, and refuse the others.
+    // Nodes 4 and 5 are still registered, and refuse the others at first.
     swap_directories(&mut cluster);
     wait_until_named(&mut cluster);
 

@@ -393,7 +393,11 @@ fn a_cut_off_leader_deletes_no_segment_by_a_local_retention_that_was_lifted() {
     std::thread::sleep(Duration::from_secs(3));
     cluster.network_faults().heal();
     cluster.wait_healthy(FORMATION_TIMEOUT);
-    assert_eq!(list_offset(&mut cluster.connect(leader), "t", 0, -4), (0, 0));
+    cluster.wait("the leader reports its local start", FORMATION_TIMEOUT, |cluster| {
+        let (code, local_start) = list_offset(&mut cluster.connect(leader), "t", 0, -4);
+        assert!(code != 0 || local_start == 0, "the segments below offset {local_start} were deleted");
+        code == 0
+    });
 
     cluster.run_command("topic alter t --config local.retention.ms=1");
     wait_until_remote(&mut cluster.connect(leader), "t", 0);
