@@ -17,13 +17,10 @@ use chronik_wal::types::RaftGroupId;
 
 use super::source::{OffsetSpec, SourceClient, SourceMetadata};
 use super::status::PartitionProgress;
-use super::{Source, fetcher, spawn};
+use super::{Source, fetcher, spawn, wall_ms};
 
 /// Interval between Metadata requests, and the interval while a topic is draining or a request has failed.
 const REFRESH_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
-
-/// Interval between two checks that the broker which provides the metadata is not cut off from the others.
-const BROKER_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 const TOPIC_RECREATED_ERROR: &str = "the topic was deleted and created again at the source";
 
@@ -43,6 +40,11 @@ impl MirrorPartition {
     /// Returns the offset below which the source's records are not wanted.
     pub(super) fn start_offset(&self) -> i64 {
         self.mirror.starts.get(self.partition as usize).copied().unwrap_or(0)
+    }
+
+    /// Returns the timestamp below which compaction may have removed the log's last records, if the topic is compacted.
+    pub(super) fn compacted_before_ms(&self) -> Option<i64> {
+        self.delete_retention_ms.map(|ms| wall_ms().saturating_sub_unsigned(ms))
     }
 
     /// Stops the topic's mirror until a user resumes it.
@@ -91,7 +93,6 @@ struct Assigner<'a> {
     source: &'a Arc<Source>,
     client: SourceClient,
     source_metadata: Option<SourceMetadata>,
-    broker_checked_at: Option<Instant>,
     targets: Vec<MirrorPartition>,
     /// When each of the source's mirror topics was created, unless that was before this thread started.
     created_at: BTreeMap<TopicId, Option<Instant>>,
@@ -102,9 +103,8 @@ struct Assigner<'a> {
 
 pub(super) fn run(source: &Arc<Source>) {
     let client = SourceClient::new(&source.access);
-    let (source_metadata, broker_checked_at, targets, created_at, fetchers) = Default::default();
-    let mut assigner =
-        Assigner { source, client, source_metadata, broker_checked_at, targets, created_at, fetchers };
+    let (source_metadata, targets, created_at, fetchers) = Default::default();
+    let mut assigner = Assigner { source, client, source_metadata, targets, created_at, fetchers };
     assigner.record_creations(&source.local.snapshot(), None);
     let (mut last_snapshot, mut refresh_at) = (None, Instant::now());
     while source.sleep_and_continue() {
@@ -132,24 +132,9 @@ impl Assigner<'_> {
         self.created_at = ids.map(|id| (id, self.created_at.get(&id).copied().unwrap_or(at))).collect();
     }
 
-    /// Reads the source's metadata of the targets. A broker that is cut off from the others lacks new topics and names former
-    /// leaders, which go on serving their old logs. So the others are consulted regularly, and before a topic counts as absent.
+    /// Reads the source's metadata of the targets.
     fn fetch_metadata(&mut self) -> Result<SourceMetadata, String> {
         let names: BTreeSet<&str> = self.targets.iter().map(|target| &*target.topic).collect();
-        let source_metadata = self.client.fetch_metadata(Some(&names))?;
-        let is_due = |interval| self.broker_checked_at.is_none_or(|at| at.elapsed() >= interval);
-        let is_in_doubt = |target: &MirrorPartition| {
-            self.source.shared_status().partitions.get(&target.group).is_some_and(|progress| {
-                (progress.absent_since.is_none() && source_metadata.is_topic_missing(&target.topic))
-                    || (target.mirror.phase == Phase::Draining && is_due(REFRESH_INTERVALS.1))
-                    || (target.mirror.phase != Phase::Promoted && is_due(BROKER_CHECK_INTERVAL))
-            })
-        };
-        if !self.targets.iter().any(is_in_doubt) {
-            return Ok(source_metadata);
-        }
-        self.broker_checked_at = Some(Instant::now());
-        self.client.prefer_connected_broker()?;
         self.client.fetch_metadata(Some(&names))
     }
 
@@ -159,6 +144,16 @@ impl Assigner<'_> {
         let mut before = std::mem::take(partitions);
         for MirrorPartition { group, .. } in &targets {
             partitions.insert(*group, before.remove(group).unwrap_or_else(PartitionProgress::new));
+        }
+        let retentions: BTreeMap<_, _> =
+            targets.iter().map(|target| (target.group, target.delete_retention_ms)).collect();
+        for former in &self.targets {
+            if retentions.get(&former.group) != Some(&former.delete_retention_ms)
+                && let Some(progress) = partitions.get_mut(&former.group)
+                && let Some(before_ms) = former.compacted_before_ms()
+            {
+                progress.record_former_compaction(before_ms);
+            }
         }
         std::mem::replace(&mut self.targets, targets) != self.targets
     }
@@ -330,8 +325,8 @@ pub(super) fn source_replaced_reason(
             source_metadata.cluster_id
         ));
     }
-    let (before, now) = (target.mirror.source_topic_id.0, source_metadata.topic(&target.topic)?.id);
-    (!before.is_nil() && !now.is_nil() && before != now).then(|| TOPIC_RECREATED_ERROR.to_owned())
+    let is_recreated = source_metadata.is_topic_recreated(&target.topic, target.mirror.source_topic_id.0);
+    is_recreated.then(|| TOPIC_RECREATED_ERROR.to_owned())
 }
 
 /// Returns why the source names no leader for a partition.

@@ -68,7 +68,6 @@ pub(super) fn copy_outdated_configs(
         return Ok(());
     }
     let names: BTreeSet<&str> = outdated.iter().map(String::as_str).collect();
-    client.prefer_connected_broker()?;
     let source_metadata = fetch_verified_metadata(client, settings, Some(&names))?;
     let found = discover_topics(&source.name, client, &source_metadata, snapshot, &BTreeSet::new())?;
     let mut result = Ok(());

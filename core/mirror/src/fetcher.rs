@@ -233,7 +233,13 @@ impl Fetcher<'_> {
             let target = &self.partitions[&group].target;
             match &snapshot {
                 Some(snapshot) if !snapshot.mirrors.is_copying(&target.topic_id.0) => continue,
-                Some(_) => drop(self.resume_searches.insert(group, ResumeSearch::new(position))),
+                Some(_) => {
+                    let status = self.source.shared_status();
+                    let progress = status.partitions.get(&group);
+                    let before_ms =
+                        progress.and_then(|one| one.formerly_compacted_before_ms(position.log_end.0));
+                    self.resume_searches.insert(group, ResumeSearch::new(position, before_ms));
+                }
                 None => {
                     let reason = "the active controller of this cluster does not respond";
                     self.reset_partition(group, Some(reason.to_owned()), RETRY_BACKOFF);

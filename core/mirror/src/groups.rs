@@ -68,6 +68,14 @@ fn incomplete_list_reason(before: &SourceMetadata, after: &SourceMetadata) -> Op
     Some(format!("the groups in {CONSUMER_OFFSETS}-{index} have no coordinator at the source"))
 }
 
+/// Returns why the offsets that were read from a group's coordinator may be outdated. `listed` is a later list. A former
+/// coordinator may respond with old offsets or with none, and lists the group until it learns of the move.
+pub(super) fn moved_coordinator_reason(group: &SourceGroup, listed: &[SourceGroup]) -> Option<String> {
+    let coordinators = listed.iter().filter(|one| one.id == group.id).map(|one| &one.coordinator);
+    let is_unchanged = coordinators.eq([&group.coordinator]);
+    (!is_unchanged).then(|| format!("group {}: its coordinator at the source is moving", group.id))
+}
+
 /// Returns a group's offsets. A group that does not exist has none.
 pub(super) fn fetch_committed_offsets(
     client: &mut SourceClient,
@@ -96,6 +104,21 @@ pub(super) fn fetch_committed_offsets(
 mod tests {
     use super::*;
     use crate::source::SourceTopicMetadata;
+
+    #[test]
+    fn start_offsets_count_only_if_the_same_broker_alone_still_lists_the_group() {
+        let group = |id: &str, coordinator: &str| SourceGroup {
+            id: id.to_owned(),
+            is_share_group: true,
+            is_empty: true,
+            coordinator: coordinator.to_owned(),
+        };
+        let has_moved = |listed: &[SourceGroup]| moved_coordinator_reason(&group("g", "a"), listed).is_some();
+        assert!(!has_moved(&[group("g", "a"), group("other", "b")]));
+        assert!(has_moved(&[group("g", "b")]));
+        assert!(has_moved(&[group("g", "a"), group("g", "b")]));
+        assert!(has_moved(&[group("other", "a")]));
+    }
 
     #[test]
     fn an_offline_or_moved_coordinator_makes_the_group_list_incomplete() {

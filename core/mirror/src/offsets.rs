@@ -81,6 +81,8 @@ impl OffsetCopier {
                 Err(reason) => failure = Some(format!("group {}: {reason}", group.id)),
             }
         }
+        // ORDER: the coordinators are confirmed after the start offsets were read. A promotion waits for a complete round.
+        failure = failure.or_else(|| moved_share_group_reason(client, &snapshot, &groups));
         // ORDER: the topic ids are read after the offsets, which name their topics only by name.
         let names = fetched.iter().flat_map(|(.., offsets)| offsets.keys()).map(|name| name.0.as_str());
         let recreated = recreated_topics(client, settings, &snapshot, &names.collect())?;
@@ -147,6 +149,25 @@ fn local_coordinator(snapshot: &Snapshot, group: &str) -> Option<(RaftGroupId, L
         .map(|leader| (partition.group, leader.epoch))
 }
 
+/// Lists the groups again, and returns why the start offsets of a share group that this node copies may be outdated.
+fn moved_share_group_reason(
+    client: &mut SourceClient,
+    snapshot: &Snapshot,
+    selected: &[SourceGroup],
+) -> Option<String> {
+    let mut copied = selected
+        .iter()
+        .filter(|group| group.is_share_group && local_coordinator(snapshot, &group.id).is_some())
+        .peekable();
+    copied.peek()?;
+    match groups::list(client) {
+        Ok(GroupList { groups: listed, incomplete_reason: None, .. }) => {
+            copied.find_map(|group| groups::moved_coordinator_reason(group, &listed))
+        }
+        Ok(GroupList { incomplete_reason: Some(reason), .. }) | Err(reason) => Some(reason),
+    }
+}
+
 fn new_round(snapshot: &Snapshot, source: &str) -> OffsetsRound {
     let all = snapshot.topic(CONSUMER_OFFSETS).map_or(&[][..], |topic| &topic.partitions);
     let led =
@@ -204,9 +225,8 @@ fn recreated_topics(
     }
     let source_metadata = topics::fetch_verified_metadata(client, settings, Some(names))?;
     let name_if_recreated = |name: &str| {
-        let before = snapshot.mirrors.topics.get(&snapshot.topic(name)?.id)?.source_topic_id.0;
-        let now = source_metadata.topic(name)?.id;
-        (!before.is_nil() && !now.is_nil() && before != now).then(|| name.to_owned())
+        let recorded_id = snapshot.mirrors.topics.get(&snapshot.topic(name)?.id)?.source_topic_id.0;
+        source_metadata.is_topic_recreated(name, recorded_id).then(|| name.to_owned())
     };
     Ok(names.iter().copied().filter_map(name_if_recreated).collect())
 }

@@ -9,7 +9,6 @@ use chronik_wal::types::KafkaOffset;
 
 use super::assigner::MirrorPartition;
 use super::local::{LocalShards, PendingReply, records_in};
-use super::wall_ms;
 
 /// The batch is searched for within 2 to this power offsets before the end.
 const LOOKBACK_EXPONENT_MAX: u32 = 20;
@@ -20,6 +19,8 @@ const SCAN_BYTES: u32 = 256 << 10;
 /// The search in one partition.
 pub(super) struct ResumeSearch {
     pub(super) position: MirrorPosition,
+    /// The timestamp below which compaction by earlier configs may have removed the log's last records.
+    formerly_compacted_before_ms: Option<i64>,
     lookback_exponent: u32,
     /// The offset up to which the log has been read, once the lookback has ended.
     scanned: Option<KafkaOffset>,
@@ -36,8 +37,15 @@ pub(super) enum SearchProgress {
 }
 
 impl ResumeSearch {
-    pub(super) fn new(position: MirrorPosition) -> Self {
-        Self { position, lookback_exponent: 0, scanned: None, last_batch: None, pending_read: None }
+    pub(super) fn new(position: MirrorPosition, formerly_compacted_before_ms: Option<i64>) -> Self {
+        Self {
+            position,
+            formerly_compacted_before_ms,
+            lookback_exponent: 0,
+            scanned: None,
+            last_batch: None,
+            pending_read: None,
+        }
     }
 
     /// Returns the timestamp of the last batch with records, once the search is done.
@@ -77,7 +85,7 @@ impl ResumeSearch {
         let mut with_records =
             found.iter().filter(|(info, _)| !info.is_without_records() && !info.is_control());
         if let Some((info, batch)) = with_records.rfind(|(info, _)| info.base_offset < log_end) {
-            let fingerprint = match target.delete_retention_ms {
+            let fingerprint = match self.compacted_before_ms(target) {
                 Some(_) => Fingerprint::of_compacted(info, batch),
                 None => Some(Fingerprint::of(info, batch)),
             };
@@ -95,13 +103,16 @@ impl ResumeSearch {
         SearchProgress::Advanced
     }
 
+    fn compacted_before_ms(&self, target: &MirrorPartition) -> Option<i64> {
+        target.compacted_before_ms().max(self.formerly_compacted_before_ms)
+    }
+
     /// Returns the cursor at the end of the log, which has been read from `scan_start` on.
     fn cursor(&self, target: &MirrorPartition, scan_start: KafkaOffset) -> Cursor {
         let fingerprint = self.last_batch.and_then(|(_, fingerprint)| fingerprint);
         let mut cursor = Cursor::new(self.position.log_end, fingerprint);
         // Compaction may have removed older records here that the source still has.
-        let kept_from_ms =
-            target.delete_retention_ms.map_or(i64::MIN, |ms| wall_ms().saturating_sub_unsigned(ms));
+        let kept_from_ms = self.compacted_before_ms(target).unwrap_or(i64::MIN);
         cursor.expect_gap(self.last_batch.map_or(scan_start, |(info, _)| info.next_offset()), kept_from_ms);
         cursor.skip_to(KafkaOffset(target.start_offset()));
         cursor

@@ -1,9 +1,11 @@
-//! Requests to a source cluster. Each mirror thread has a client of its own.
+//! Requests to a source cluster. Each mirror thread has a client of its own, which probes brokers on short-lived threads.
 //!
 //! Invariant: every request here only reads. The versions go back to Kafka 0.11, which introduced
 //! `read_committed`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::mpsc::{self, Receiver, TryRecvError};
+use std::time::{Duration, Instant};
 
 use chronik_core_metadata::controller::configs::RESOURCE_TOPIC;
 use chronik_net_client::access::ConnectionSettings;
@@ -24,8 +26,16 @@ use chronik_wal::batch::mirrored::{Cursor, Fetched};
 use chronik_wal::types::KafkaOffset;
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
 
+use super::spawn;
+
 /// Maximum number of brokers of a source. Each may need a connection and a thread.
 const BROKERS_MAX: usize = 256;
+
+/// Time for which a check remains valid that the broker which provides the metadata is not cut off from the others.
+const BROKER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for which that check waits for one broker.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of topics in one DescribeConfigs request.
 const CONFIG_TOPICS_MAX: usize = 200;
@@ -71,6 +81,11 @@ impl SourceMetadata {
         matches!(self.topics.get(name), None | Some(Err(ErrorCode::UnknownTopicOrPartition)))
     }
 
+    /// Returns whether a topic has another id than `recorded_id`. A source without topic ids reports zero.
+    pub(super) fn is_topic_recreated(&self, name: &str, recorded_id: Uuid) -> bool {
+        !recorded_id.is_nil() && self.topic(name).is_some_and(|now| !now.id.is_nil() && now.id != recorded_id)
+    }
+
     /// Returns the address of a partition's leader.
     pub(super) fn leader(&self, topic: &str, partition: i32) -> Option<&String> {
         self.brokers.get(self.topic(topic)?.leaders.get(&partition)?)
@@ -96,6 +111,9 @@ pub(super) struct PartitionFetch<'a> {
     pub(super) cursor: &'a Cursor,
 }
 
+/// The connection that a probe has left open, if any, and the broker's response.
+type ProbeResult = (BTreeMap<String, Connection>, Result<MetadataResponse, String>);
+
 /// A client of one source, with a connection to each broker that it has used.
 pub(super) struct SourceClient {
     access: ConnectionSettings,
@@ -104,6 +122,9 @@ pub(super) struct SourceClient {
     known_addresses: Vec<String>,
     /// The broker that last responded to a request that any broker can serve.
     preferred_broker: Option<String>,
+    broker_checked_at: Option<Instant>,
+    /// The probes that have timed out, by address. A broker gets no further probe until that thread has ended.
+    overdue_probes: BTreeMap<String, Receiver<ProbeResult>>,
 }
 
 impl SourceClient {
@@ -113,6 +134,8 @@ impl SourceClient {
             connections: BTreeMap::new(),
             known_addresses: Vec::new(),
             preferred_broker: None,
+            broker_checked_at: None,
+            overdue_probes: BTreeMap::new(),
         }
     }
 
@@ -182,8 +205,25 @@ impl SourceClient {
         Err(first_error.unwrap_or_default())
     }
 
-    /// Returns the metadata of these topics, or of all.
+    /// Returns the metadata of these topics, or of all. A broker that is cut off from the others lacks new topics and names
+    /// former leaders, which go on serving their old logs. So the others are consulted regularly, before every list of all
+    /// topics, and before a topic counts as absent.
     pub(super) fn fetch_metadata(
+        &mut self,
+        topics: Option<&BTreeSet<&str>>,
+    ) -> Result<SourceMetadata, String> {
+        let is_checked = self.broker_checked_at.is_some_and(|at| at.elapsed() < BROKER_CHECK_INTERVAL);
+        if let Some(names) = topics.filter(|_| is_checked) {
+            let source_metadata = self.fetch_unchecked_metadata(topics)?;
+            if !names.iter().any(|name| source_metadata.is_topic_missing(name)) {
+                return Ok(source_metadata);
+            }
+        }
+        self.prefer_connected_broker()?;
+        self.fetch_unchecked_metadata(topics)
+    }
+
+    fn fetch_unchecked_metadata(
         &mut self,
         topics: Option<&BTreeSet<&str>>,
     ) -> Result<SourceMetadata, String> {
@@ -199,15 +239,14 @@ impl SourceClient {
 
     /// Sends later requests to a broker that all others list. One that is cut off from them still responds, with the topics
     /// and configs of that time, and the others stop listing it.
-    pub(super) fn prefer_connected_broker(&mut self) -> Result<(), String> {
-        let first = self.fetch_metadata(Some(&BTreeSet::new()))?;
-        let (request, mut responding) = (metadata_request(Some(&BTreeSet::new())), Vec::new());
-        let mut listed = first.brokers.clone();
+    fn prefer_connected_broker(&mut self) -> Result<(), String> {
+        let first = self.fetch_unchecked_metadata(Some(&BTreeSet::new()))?;
+        let (mut listed, mut responding) = (first.brokers.clone(), Vec::new());
         for (id, address) in &first.brokers {
-            let response = listed.contains_key(id).then(|| self.send(address, ApiKey::Metadata, &request));
-            let Some(Ok(other)) = response.map(|response| parse_metadata_response(response?)) else {
+            if !listed.contains_key(id) {
                 continue;
-            };
+            }
+            let Some(other) = self.probe(address) else { continue };
             // A broker that is still starting lists none.
             if other.cluster_id == first.cluster_id && !other.brokers.is_empty() {
                 listed.retain(|id, _| other.brokers.contains_key(id));
@@ -217,7 +256,30 @@ impl SourceClient {
         if let Some(address) = responding.iter().find_map(|id| listed.remove(id)) {
             self.preferred_broker = Some(address);
         }
+        self.broker_checked_at = Some(Instant::now());
         Ok(())
+    }
+
+    /// Returns one broker's metadata without topics, if it responds within [`PROBE_TIMEOUT`]. The request runs on a thread
+    /// of its own, because a connection has a fixed and much longer timeout.
+    fn probe(&mut self, address: &str) -> Option<SourceMetadata> {
+        self.overdue_probes.retain(|_, receiver| matches!(receiver.try_recv(), Err(TryRecvError::Empty)));
+        if self.overdue_probes.contains_key(address) {
+            return None;
+        }
+        let (sender, receiver) = mpsc::channel::<ProbeResult>();
+        let (mut client, broker) = (Self::new(&self.access), address.to_owned());
+        client.connections.extend(self.connections.remove_entry(address));
+        spawn("mirror-probe", move || {
+            let response = client.send(&broker, ApiKey::Metadata, &metadata_request(Some(&BTreeSet::new())));
+            drop(sender.send((client.connections, response)));
+        });
+        let Ok((connections, response)) = receiver.recv_timeout(PROBE_TIMEOUT) else {
+            self.overdue_probes.insert(address.to_owned(), receiver);
+            return None;
+        };
+        self.connections.extend(connections);
+        response.and_then(parse_metadata_response).ok()
     }
 
     /// Returns the id of the cluster to which one broker belongs.

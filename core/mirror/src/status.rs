@@ -50,6 +50,9 @@ pub(super) struct PartitionProgress {
     pub(super) has_caught_up: bool,
     /// For how long a compacted mirror may have been behind, under earlier leaders too, when it copied offsets without records.
     pub(super) inherited_lag_ms: u64,
+    /// The high watermark when the compaction configs last changed, and the timestamp below which the former configs
+    /// may have removed the log's last records.
+    former_compaction: Option<(i64, i64)>,
 }
 
 impl PartitionProgress {
@@ -69,6 +72,7 @@ impl PartitionProgress {
             caught_up_at: now,
             has_caught_up: false,
             inherited_lag_ms: 0,
+            former_compaction: None,
         }
     }
 
@@ -99,6 +103,16 @@ impl PartitionProgress {
     pub(super) fn reset_high_watermark(&mut self, end: i64) {
         self.high_watermark = None;
         self.record_high_watermark(end);
+    }
+
+    /// Records that configs have just been replaced by which compaction may have removed records older than `before_ms`.
+    pub(super) fn record_former_compaction(&mut self, before_ms: i64) {
+        self.former_compaction = self.high_watermark.map(|end| (end, before_ms));
+    }
+
+    /// Returns that timestamp if the log still ends where it did then. The former configs never applied to later offsets.
+    pub(super) fn formerly_compacted_before_ms(&self, log_end: i64) -> Option<i64> {
+        self.former_compaction.filter(|(end, _)| *end == log_end).map(|(_, before_ms)| before_ms)
     }
 
     fn update(&mut self) {
@@ -302,5 +316,22 @@ impl Mirrors {
             status.topics.insert(view.name.to_string(), topic);
         }
         status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn former_compaction_configs_apply_only_while_the_log_ends_where_it_did() {
+        let mut progress = PartitionProgress::new();
+        progress.record_former_compaction(1_000);
+        progress.record_high_watermark(7);
+        assert_eq!(progress.formerly_compacted_before_ms(7), None, "the end was unknown at the change");
+        progress.record_former_compaction(2_000);
+        assert_eq!(progress.formerly_compacted_before_ms(7), Some(2_000));
+        assert_eq!(progress.formerly_compacted_before_ms(8), None);
+        assert_eq!(progress.formerly_compacted_before_ms(6), None);
     }
 }

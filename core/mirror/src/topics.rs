@@ -65,13 +65,12 @@ pub(super) fn discover_topics(
     let (patterns, mut found, mut names) = (compile(patterns)?, DiscoveredTopics::default(), Vec::new());
     for (name, topic_metadata) in source_metadata.topics.iter().filter(|(name, _)| !is_reserved(name)) {
         let local_topic = snapshot.topic(name).map(|view| snapshot.mirrors.topics.get(&view.id));
+        let own_mirror = local_topic.flatten().filter(|mirror| mirror.source == source);
+        if !own_mirror.map_or_else(|| patterns.is_match(name), |mirror| mirror.phase.is_copying()) {
+            continue;
+        }
         let blocked_reason = match (local_topic, topic_metadata) {
-            (Some(Some(mirror)), _) if mirror.source == source && !mirror.phase.is_copying() => continue,
-            (Some(Some(mirror)), _) if mirror.source == source => topic_metadata
-                .as_ref()
-                .err()
-                .map(|error| format!("the source responds with {}", error.name())),
-            _ if !patterns.is_match(name) => continue,
+            (_, Ok(_)) if own_mirror.is_some() => None,
             (_, Ok(topic_metadata)) if topic_metadata.is_internal => continue,
             (_, Err(error)) => Some(format!("the source responds with {}", error.name())),
             (Some(_), _) => Some("this cluster already has a topic of that name".to_owned()),
@@ -134,7 +133,6 @@ pub(super) fn sync_topics(
     snapshot: &Snapshot,
     settings: &SourceSettings,
 ) -> Result<(), String> {
-    client.prefer_connected_broker()?;
     let source_metadata = fetch_verified_metadata(client, settings, None)?;
     let DiscoveredTopics { topics, mut skipped } =
         discover_topics(&source.name, client, &source_metadata, snapshot, &settings.topics)?;

@@ -39,7 +39,6 @@ pub(super) fn run(source: &Source, names: &BTreeSet<String>, job: &Job) -> Resul
     let settings = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
     let mut targets = led_partitions(&snapshot, &source.name);
     targets.retain(|target| names.contains(&*target.topic));
-    client.prefer_connected_broker()?;
     let source_metadata = topics::fetch_verified_metadata(
         client,
         settings,

@@ -291,6 +291,7 @@ fn a_source_that_uses_the_offsets_of_a_gap_again_fails_the_topic() {
 #[test]
 fn a_restart_does_not_hide_that_a_compacted_mirror_may_have_missed_tombstones() {
     const WARNING: &str = "may keep deleted keys";
+    const UNREACHABLE: &str = "cannot reach its source";
     let _machine = lock::machine_shared();
     let old_batch_at = |offset| {
         let mut builder = chronik_wal::records::BatchBuilder::new();
@@ -320,7 +321,16 @@ fn a_restart_does_not_hide_that_a_compacted_mirror_may_have_missed_tombstones() 
         run_mirror_ok(mirror_address, "status --wait")
     };
     run_mirror_ok(mirror_address, "status --wait");
-    assert!(!append_while_stopped(3).contains(WARNING), "no offset lacks its record");
+    append_while_stopped(3);
+    // Each refresh of the metadata ends by recording the warning. One has ended once the next has cleared its error.
+    let invalid_response = [[0; 4], i32::MAX.to_be_bytes()].concat();
+    source.change(|script| script.response_override = Some((METADATA, invalid_response)));
+    wait_for_status(mirror_address, UNREACHABLE);
+    source.change(|script| script.response_override = None);
+    eventually("the source is reached again", TIMEOUT, || {
+        !run_mirror_ok(mirror_address, "status").contains(UNREACHABLE)
+    });
+    assert!(!run_mirror_ok(mirror_address, "status").contains(WARNING), "no offset lacks its record");
     append_while_stopped(5);
     wait_for_status(mirror_address, WARNING);
 }

@@ -53,13 +53,27 @@ fn source_growth(topic: &TopicStatus) -> i64 {
     topic.partitions.iter().filter_map(grown).fold(0, i64::saturating_add)
 }
 
+/// Returns the partition in which the source of a paused or failed topic ends before the mirror. While a topic is being
+/// copied, the fetcher checks that.
+fn lost_records_reason(topic: &TopicStatus) -> Option<String> {
+    if !matches!(topic.mirror.phase, Phase::Paused | Phase::Failed) {
+        return None;
+    }
+    topic.partitions.iter().find_map(|one| {
+        let (index, end, source_end) = (one.partition, one.end?, one.source?.high_watermark);
+        (source_end < end).then(|| {
+            format!("partition {index}: the source ends at offset {source_end}, but the mirror at {end}")
+        })
+    })
+}
+
 /// Returns a topic's failure, or else the first error of a partition.
 pub(super) fn error(topic: &TopicStatus) -> Option<String> {
     let partition_error =
         |one: &PartitionStatus| Some(format!("partition {}: {}", one.partition, one.error.as_ref()?));
     let first_partition_error =
         || topic.partitions.iter().find_map(partition_error).filter(|_| topic.mirror.phase.is_copying());
-    topic.mirror.failure.clone().or_else(first_partition_error)
+    topic.mirror.failure.clone().or_else(first_partition_error).or_else(|| lost_records_reason(topic))
 }
 
 /// Returns why a partition waits although its source has further records.
@@ -154,7 +168,7 @@ fn row(name: &str, topic: &TopicStatus, seconds_left: Option<u64>) -> Vec<String
     if topic.mirror.phase == Phase::Promoted {
         return row;
     }
-    let copied = lag(topic).map(|lag| {
+    let copied = lag(topic).filter(|_| lost_records_reason(topic).is_none()).map(|lag| {
         let percent = if lag == 0 {
             100
         } else {
@@ -282,4 +296,29 @@ pub(super) fn data_loss_warnings(view: &View, topics: &BTreeMap<&str, &TopicStat
         }
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core_metadata::mirror::{MirrorTopic, TopicId};
+
+    use super::*;
+    use crate::status::SourceOffsets;
+
+    #[test]
+    fn a_paused_mirror_whose_source_has_lost_records_shows_that_instead_of_a_percentage() {
+        let paused_row = |high_watermark| {
+            let source = Some(SourceOffsets { high_watermark, ..SourceOffsets::default() });
+            let topic = TopicStatus {
+                id: TopicId::default(),
+                mirror: MirrorTopic { phase: Phase::Paused, ..MirrorTopic::default() },
+                partition_count: 1,
+                partitions: vec![PartitionStatus { end: Some(10), source, ..PartitionStatus::default() }],
+            };
+            row("t", &topic, None)[5..].join("|")
+        };
+        assert_eq!(paused_row(10), "[==========] 100%|");
+        assert_eq!(paused_row(20), "[=====     ] 50%|");
+        assert_eq!(paused_row(7), "|partition 0: the source ends at offset 7, but the mirror at 10");
+    }
 }
