@@ -263,7 +263,16 @@ impl SourceClient {
     /// Returns one broker's metadata without topics, if it responds within [`PROBE_TIMEOUT`]. The request runs on a thread
     /// of its own, because a connection has a fixed and much longer timeout.
     fn probe(&mut self, address: &str) -> Option<SourceMetadata> {
-        self.overdue_probes.retain(|_, receiver| matches!(receiver.try_recv(), Err(TryRecvError::Empty)));
+        self.overdue_probes.retain(|_, receiver| match receiver.try_recv() {
+            // The connection is kept, or a broker that is slow to connect to would never be consulted.
+            Ok((connections, _)) => {
+                for (broker, connection) in connections {
+                    self.connections.entry(broker).or_insert(connection);
+                }
+                false
+            }
+            Err(error) => error == TryRecvError::Empty,
+        });
         if self.overdue_probes.contains_key(address) {
             return None;
         }

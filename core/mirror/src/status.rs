@@ -107,7 +107,10 @@ impl PartitionProgress {
 
     /// Records that configs have just been replaced by which compaction may have removed records older than `before_ms`.
     pub(super) fn record_former_compaction(&mut self, before_ms: i64) {
-        self.former_compaction = self.high_watermark.map(|end| (end, before_ms));
+        self.former_compaction = self.high_watermark.map(|end| {
+            // Configs that were replaced earlier at the same end may have removed later records.
+            (end, self.formerly_compacted_before_ms(end).unwrap_or(i64::MIN).max(before_ms))
+        });
     }
 
     /// Returns that timestamp if the log still ends where it did then. The former configs never applied to later offsets.
@@ -333,5 +336,7 @@ mod tests {
         assert_eq!(progress.formerly_compacted_before_ms(7), Some(2_000));
         assert_eq!(progress.formerly_compacted_before_ms(8), None);
         assert_eq!(progress.formerly_compacted_before_ms(6), None);
+        progress.record_former_compaction(500);
+        assert_eq!(progress.formerly_compacted_before_ms(7), Some(2_000), "a second change keeps the first");
     }
 }

@@ -31,6 +31,15 @@ pub(super) struct CheckedView {
 impl CheckedView {
     /// Queries the cluster, and leaves the client connected to the node that responded.
     pub(super) fn read(client: &mut Client) -> Result<Self, Failure> {
+        match Self::read_once(client)? {
+            // A node that stops or has fenced itself serves only the first requests, and its successor is unchecked.
+            (_, true) => Ok(Self::read_once(client)?.0),
+            (checked, false) => Ok(checked),
+        }
+    }
+
+    /// Also returns whether the client failed over to another node after the check.
+    fn read_once(client: &mut Client) -> Result<(Self, bool), Failure> {
         let Some(cluster) = client.describe_on_current_node(&cluster_request())? else {
             return Err(Failure::Refused("the broker does not support DescribeCluster".to_owned()));
         };
@@ -40,14 +49,16 @@ impl CheckedView {
             let count = broker.unknown_tagged_fields.get(&tags::CURRENT_METADATA)?.first_chunk()?;
             Some((broker.broker_id.0, u32::from_be_bytes(*count) as usize))
         });
-        Ok(Self {
+        let has_failed_over = client.connected_address() != checked_address.as_deref();
+        let checked = Self {
             is_current: is_current(&cluster)
-                && client.connected_address() == checked_address.as_deref()
+                && !has_failed_over
                 // An older version does not check its metadata, but describes the quorum only through the controller.
                 && (view.quorum_error.is_none() || view.is_denied),
             hidden_replicas: hidden_replicas.collect(),
             view,
-        })
+        };
+        Ok((checked, has_failed_over))
     }
 
     /// Returns a warning if the view lacks replicas.

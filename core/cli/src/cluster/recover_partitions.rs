@@ -20,7 +20,8 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 use serde_json::json;
 
-use super::view::{Partition, View};
+use super::checked_view::CheckedView;
+use super::view::Partition;
 use super::{Failure, Outcome, access, print_outcome, print_progress, status, table};
 
 /// Timeout of one request, in milliseconds.
@@ -103,8 +104,8 @@ pub fn run(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
 }
 
 fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64) -> Result<Outcome, Failure> {
-    let access = access::from_args(client)?;
-    let mut client = Client::new(&access);
+    let mut client = access::connect(client)?.client;
+    let access = client.access().clone();
     let timeout = Duration::from_secs(timeout_secs);
     let (deadline, mut run, mut error) = (Deadline::after(timeout), RecoveryRun::new(args.request()), None);
     let preview = RecoveryRequest { accepts_loss: false, ..args.request() };
@@ -149,7 +150,9 @@ fn leaderless_partitions(
     client: &mut Client,
     access: &ConnectionSettings,
 ) -> Result<Vec<String>, Failure> {
-    let mut view = View::read(client)?;
+    let checked = CheckedView::read(client)?;
+    checked.hidden_warning().iter().for_each(|line| print_progress(line));
+    let mut view = checked.view;
     view.partitions.retain(|one| {
         (args.topic.is_empty() || args.topic.contains(&one.topic))
             && (args.partition.is_empty() || args.partition.contains(&one.index))
@@ -182,7 +185,10 @@ fn send(
                     "the cluster runs a version that cannot recover partitions: upgrade its nodes".to_owned()
                 }
             },
-            Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => continue,
+            Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => {
+                client.prefer_current_node()?;
+                continue;
+            }
             Some(error) if error.is_retriable() => format!(
                 "no active controller can recover the partitions ({reason}); if a majority of all nodes is permanently \
                  lost, use `cluster recover --unsafe`"
@@ -208,10 +214,18 @@ fn wait_for_leaders(
                 "{count} partition(s) have no leader yet, including {first}; timed out (--timeout), run the command again"
             )));
         }
-        let view = View::read(client)?;
+        let CheckedView { view, is_current: true, hidden_replicas } = CheckedView::read(client)? else {
+            continue;
+        };
         pending.retain(|result| {
             let key = (&result.topic, result.partition);
             let found = view.partitions.binary_search_by(|one| (&one.topic, one.index).cmp(&key));
+            if found.is_err() && !hidden_replicas.is_empty() {
+                print_progress(&format!(
+                    "warning: the leader of {} was not checked, because this user may not describe its topic",
+                    name(result)
+                ));
+            }
             // The ISR is empty until the recovered replica leads.
             found.map(|at| &view.partitions[at]).is_ok_and(|partition| {
                 partition.leader.is_none_or(|leader| !partition.in_sync.contains(&leader))

@@ -48,8 +48,12 @@ impl Replication {
         let was_in_sync = |node: NodeId| {
             is_empty || view.is_none_or(|view| view.leader.is_some() && view.in_sync.contains(&node))
         };
+        // The quorum that has just committed this term's first entry is in sync, even if newer entries follow it.
+        let commit = context.driver.commit(group);
         let follower = |member: &MemberProgress| {
-            let is_in_sync = context.reachable_node(group, member.peer).is_some_and(was_in_sync);
+            let has_committed = commit.is_some_and(|commit| member.matched >= commit);
+            let node = context.reachable_node(group, member.peer);
+            let is_in_sync = node.is_some_and(|node| has_committed || was_in_sync(node));
             (member.peer, Follower::caught_up_at(is_in_sync.then_some(now_ms)))
         };
         let followers = members.iter().map(follower).collect();

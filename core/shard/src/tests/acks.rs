@@ -2,6 +2,7 @@
 
 use chronik_core_config::layers::ConfigMap;
 use chronik_net_codec::ErrorCode;
+use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::*;
 use crate::message::*;
@@ -181,7 +182,7 @@ fn a_follower_that_is_behind_stays_out_of_sync_under_a_new_leader() {
             [1, 2, 3].into_iter().for_each(|node| cluster.kill(node, true));
             [behind, next, leader].into_iter().for_each(|node| cluster.restart(node));
         } else {
-            let to = Some(chronik_wal::types::NodeId(next));
+            let to = Some(NodeId(next));
             drop(cluster.call(leader, Request::TransferLeader { group, to }));
             cluster.wait_until("the transfer", |cluster| cluster.current_leader(group) == Some(next));
         }
@@ -241,7 +242,7 @@ fn quiescent_group_stays_in_sync_while_the_peer_connection_is_up() {
     assert_eq!(cluster.isr(leader, group).len(), 3);
     let disconnected_node = cluster.other_running_nodes(leader)[0];
     cluster.cut(leader, disconnected_node);
-    cluster.notify_node_down(chronik_wal::types::NodeId(disconnected_node), false);
+    cluster.notify_node_down(NodeId(disconnected_node), false);
     cluster.advance(1_900);
     if cluster.wait_for_leader(group) == leader {
         assert_eq!(cluster.isr(leader, group).len(), 3);
