@@ -26,9 +26,10 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use serde_json::json;
 
-use super::checked_view::{CheckedView, DESCRIBE_TOPICS_HINT, OUTDATED_MESSAGE};
+use super::checked_view::{CheckedView, DESCRIBE_TOPICS_HINT, OUTDATED_MESSAGE, may_lack_topics};
 use super::layout::ShardLayout;
 use super::plan::{self, Move};
+use super::status::rejected_by_leaders;
 use super::view::{Partition, View};
 use super::{Failure, Outcome};
 
@@ -202,7 +203,7 @@ impl ClusterAdmin {
 
     /// `cluster remove`: unregisters a node that has no replicas.
     pub(super) fn remove(&mut self, node: i32) -> Result<Outcome, Failure> {
-        let view = self.read_view()?;
+        let view = self.read_view_of_all_replicas_on(node)?;
         check_node_exists(&view, node)?;
         let replica_count =
             view.partitions.iter().filter(|partition| partition.replicas.contains(&node)).count();
@@ -211,7 +212,7 @@ impl ClusterAdmin {
                 "node {node} holds replicas of {replica_count} partition(s): move them away first (cluster drain {node})"
             )));
         }
-        // The field makes the controller repeat that check with all topics.
+        // The field makes the controller repeat that check, in case the node has just been given a replica.
         let request = UnregisterBrokerRequest::default()
             .with_broker_id(BrokerId(node))
             .with_unknown_tagged_field(tags::DRAINING, Vec::new().into());
@@ -241,13 +242,15 @@ impl ClusterAdmin {
     /// Fails if the node has replicas that the view lacks.
     fn read_view_of_all_replicas_on(&mut self, node: i32) -> Result<View, Failure> {
         let CheckedView { view, hidden_replicas, .. } = self.read_current_view()?;
-        match hidden_replicas.get(&node) {
-            None => Ok(view),
-            Some(count) => Err(Failure::Refused(format!(
-                "node {node} has {count} replica(s) of topics that this user may not describe, and so cannot move; \
-                 {DESCRIBE_TOPICS_HINT}"
-            ))),
-        }
+        let replicas = match hidden_replicas.map(|counts| counts.get(&node).copied()) {
+            Some(Some(count)) => format!("has {count} replica(s)"),
+            None if may_lack_topics(&mut self.client)? => "may have replicas".to_owned(),
+            _ => return Ok(view),
+        };
+        Err(Failure::Refused(format!(
+            "node {node} {replicas} of topics that this user may not describe, and so cannot move; \
+             {DESCRIBE_TOPICS_HINT}"
+        )))
     }
 
     /// Waits for a view that is current. From any other, a command might conclude that nothing is to be done.
@@ -472,14 +475,24 @@ impl ClusterAdmin {
         }
     }
 
-    /// Elects the preferred leaders, and waits until the cluster's metadata shows them.
+    /// Elects the preferred leaders, and waits until the cluster's metadata shows them and they do not deny it.
     fn elect(&mut self, moves: &[Move]) -> Result<(), Failure> {
         let mut pending_elections: Vec<&Move> = moves.iter().collect();
         loop {
             let view = self.read_view()?;
-            pending_elections.retain(|reassignment| {
-                let partition = view.partition(&reassignment.topic, reassignment.index);
-                partition.is_some_and(|partition| partition.leader != reassignment.replicas.first().copied())
+            let partition_of = |election: &Move| view.partition(&election.topic, election.index);
+            let is_elected = |election: &Move, partition: &Partition| {
+                partition.leader == election.replicas.first().copied()
+            };
+            let elected = pending_elections.iter().filter_map(|election| {
+                partition_of(election).filter(|partition| is_elected(election, partition))
+            });
+            // Metadata keeps naming a leader that has stepped down without a successor.
+            let rejected = rejected_by_leaders(&view, self.client.access(), &Vec::from_iter(elected));
+            pending_elections.retain(|election| {
+                partition_of(election).is_some_and(|partition| {
+                    !is_elected(election, partition) || rejected.contains(&partition.name())
+                })
             });
             let Some(first) = pending_elections.first() else { return Ok(()) };
             let name = format!("{}-{}", first.topic, first.index);

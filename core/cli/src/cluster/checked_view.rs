@@ -5,8 +5,13 @@
 use std::collections::BTreeMap;
 
 use chronik_net_client::client::Client;
-use chronik_net_client::client::current_node::is_current;
-use chronik_net_codec::tags;
+use chronik_net_client::client::current_node::{has_checked, is_current};
+use chronik_net_client::requests::{all_acls, all_topics, topic_name};
+use chronik_net_codec::{ApiKey, tags};
+use chronik_security::acl::ResourceType;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{DescribeAclsResponse, MetadataResponse};
 
 use super::Failure;
 use super::view::{View, cluster_request};
@@ -19,13 +24,17 @@ pub(crate) const OUTDATED_MESSAGE: &str =
 pub(super) const DESCRIBE_TOPICS_HINT: &str = "a super user can allow it: chronik-server acl add --allow-principal \
     User:NAME --operation Describe --topic '*'";
 
+/// A topic name that only the ACLs for all topics match.
+const UNUSED_TOPIC: &str = "-.-";
+
 /// The view of a node whose metadata is current, if there is one.
 pub(super) struct CheckedView {
     pub(super) view: View,
     /// Whether the view has every change that was acknowledged before it was read.
     pub(super) is_current: bool,
-    /// By node, the number of replicas that the view lacks because of ACLs. No entry is 0.
-    pub(super) hidden_replicas: BTreeMap<i32, usize>,
+    /// By node, the number of replicas that the view lacks because of ACLs. No entry is 0. `None` if only nodes of an older
+    /// version respond, which do not count them.
+    pub(super) hidden_replicas: Option<BTreeMap<i32, usize>>,
 }
 
 impl CheckedView {
@@ -55,7 +64,7 @@ impl CheckedView {
                 && !has_failed_over
                 // An older version does not check its metadata, but describes the quorum only through the controller.
                 && (view.quorum_error.is_none() || view.is_denied),
-            hidden_replicas: hidden_replicas.collect(),
+            hidden_replicas: has_checked(&cluster).then(|| hidden_replicas.collect()),
             view,
         };
         Ok((checked, has_failed_over))
@@ -63,7 +72,7 @@ impl CheckedView {
 
     /// Returns a warning if the view lacks replicas.
     pub(super) fn hidden_warning(&self) -> Option<String> {
-        let count: usize = self.hidden_replicas.values().sum();
+        let count: usize = self.hidden_replicas.as_ref()?.values().sum();
         (count > 0).then(|| {
             format!(
                 "warning: the partitions of {count} replica(s) are left out, because this user may not describe their \
@@ -71,4 +80,21 @@ impl CheckedView {
             )
         })
     }
+}
+
+/// Returns whether ACLs may hide topics from the user, for a cluster that does not count hidden replicas.
+pub(super) fn may_lack_topics(client: &mut Client) -> Result<bool, Failure> {
+    let acls: DescribeAclsResponse = client.send(ApiKey::DescribeAcls, &all_acls())?;
+    if acls.error_code == ResponseError::SecurityDisabled.code() {
+        return Ok(false);
+    }
+    // A user who may describe the name of every ACL, and a name that no ACL has, may describe every topic.
+    let resources = acls.resources.iter().filter(|one| one.resource_type == ResourceType::Topic.code());
+    let names = resources.map(|one| one.resource_name.as_str()).filter(|name| *name != "*");
+    let topics = names
+        .chain([UNUSED_TOPIC])
+        .map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
+    let request = all_topics().with_topics(Some(topics.collect()));
+    let metadata: MetadataResponse = client.send(ApiKey::Metadata, &request)?;
+    Ok(metadata.topics.iter().any(|topic| topic.error_code == ResponseError::TopicAuthorizationFailed.code()))
 }

@@ -44,6 +44,7 @@ use serde_json::{Value, json};
 pub use self::change::print_progress;
 use self::checked_view::{CheckedView, OUTDATED_MESSAGE};
 use self::layout::ShardLayout;
+pub(crate) use self::status::without_former_leaders;
 use self::view::View;
 use crate::store_view::StoreView;
 
@@ -236,7 +237,8 @@ fn execute_on(args: &ClusterArgs, client: Client, checked: CheckedView) -> Resul
             let view = status::without_silent_nodes(view, &access);
             let layout = ShardLayout::read(&view, &access);
             let view = status::without_former_leaders(view, &access, |node| layout.shard_count(node) > 0);
-            Ok(balancer::with_summary(status::status(&view, &hidden_replicas, &layout), &view, &access))
+            let outcome = status::status(&view, &hidden_replicas.unwrap_or_default(), &layout);
+            Ok(balancer::with_summary(outcome, &view, &access))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
         // wrong, and an empty plan would be reported as success.

@@ -220,7 +220,7 @@ fn wait_for_leaders(
         pending.retain(|result| {
             let key = (&result.topic, result.partition);
             let found = view.partitions.binary_search_by(|one| (&one.topic, one.index).cmp(&key));
-            if found.is_err() && !hidden_replicas.is_empty() {
+            if found.is_err() && hidden_replicas.as_ref().is_none_or(|counts| !counts.is_empty()) {
                 print_progress(&format!(
                     "warning: the leader of {} was not checked, because this user may not describe its topic",
                     name(result)

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::change::print_progress;
 use crate::cluster::view::{Partition, View};
-use crate::cluster::{Failure, Outcome, table};
+use crate::cluster::{Failure, Outcome, table, without_former_leaders};
 use crate::store_view::StoreView;
 
 /// DescribeConfigs and IncrementalAlterConfigs: the resource is a topic.
@@ -24,9 +24,18 @@ pub(crate) const TOPIC_RESOURCE: i8 = 2;
 /// DescribeConfigs: the value was set on the topic itself.
 const CONFIG_SOURCE_TOPIC: i8 = 1;
 
+/// Reads the partitions that `is_shown` selects, without the leaders that have stepped down.
+fn read_view(brokers: &mut Brokers, is_shown: impl Fn(&Partition) -> bool) -> Result<View, Failure> {
+    let mut view = View::read(&mut brokers.client)?;
+    view.partitions.retain(is_shown);
+    // Without a controller, nodes that do not respond count as up.
+    let can_probe = view.quorum_error.is_none();
+    Ok(without_former_leaders(view, &brokers.access, |_| can_probe))
+}
+
 /// `topic list`.
 pub(crate) fn list(brokers: &mut Brokers, internal: bool, flags: &str) -> Result<Outcome, Failure> {
-    let view = View::read(&mut brokers.client)?;
+    let view = read_view(brokers, |partition| internal || !partition.is_internal)?;
     let outcome = format_list(&view, internal);
     if outcome.text.is_empty() {
         print_progress(&format!(
@@ -70,7 +79,7 @@ fn format_list(view: &View, internal: bool) -> Outcome {
 
 /// `topic describe`.
 pub(crate) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outcome, Failure> {
-    let view = View::read(&mut brokers.client)?;
+    let view = read_view(brokers, |partition| topics.contains(&partition.topic))?;
     let mut text = String::new();
     let mut json = Vec::new();
     for topic in topics {

@@ -21,7 +21,13 @@ const SEARCH_TIMEOUT_MS: u16 = 1_500;
 /// Time after which the search ends, because the remaining nodes do not respond.
 const SEARCH_TIME: Duration = Duration::from_millis(2_500);
 
-/// Returns whether the node had caught up when it responded. Kafka and older versions do not say, and count as current.
+/// Returns whether the node has checked its metadata. Kafka and older versions do not.
+#[must_use]
+pub fn has_checked(response: &DescribeClusterResponse) -> bool {
+    response.unknown_tagged_fields.contains_key(&tags::CURRENT_METADATA)
+}
+
+/// Returns whether the node had caught up when it responded. One that does not check counts as current.
 #[must_use]
 pub fn is_current(response: &DescribeClusterResponse) -> bool {
     response.unknown_tagged_fields.get(&tags::CURRENT_METADATA).is_none_or(|field| field[..] == [1])
@@ -57,11 +63,15 @@ impl Client {
         let Ok(first) = self.send_if_supported(ApiKey::DescribeCluster, &first_request)? else {
             return Ok(None);
         };
-        if is_current(&first) {
+        if is_current(&first) && (has_checked(&first) || self.has_only_unchecked_nodes) {
             return Ok(Some(first));
         }
         let mut candidates = self.discovered_addresses.clone();
         candidates.extend(first.brokers.iter().map(|broker| format!("{}:{}", broker.host, broker.port)));
+        if !has_checked(&first) {
+            candidates.retain(|address| Some(address.as_str()) != self.connected_address());
+        }
+        self.has_only_unchecked_nodes = !has_checked(&first);
         let (sender, receiver) = mpsc::channel();
         for address in candidates {
             let (sender, access) = (sender.clone(), self.access.clone());
@@ -79,9 +89,11 @@ impl Client {
         while let Ok((address, connection, response)) =
             receiver.recv_timeout(deadline.saturating_duration_since(Instant::now()))
         {
-            let has_caught_up =
-                response.unknown_tagged_fields.contains_key(&tags::CURRENT_METADATA) && is_current(&response);
-            if has_caught_up && response.cluster_id == first.cluster_id {
+            if !has_checked(&response) || response.cluster_id != first.cluster_id {
+                continue;
+            }
+            self.has_only_unchecked_nodes = false;
+            if is_current(&response) {
                 let others = self.access.bootstrap.split(',').filter(|other| other.trim() != address);
                 self.access.bootstrap =
                     Vec::from_iter([address.as_str()].into_iter().chain(others)).join(",");

@@ -34,6 +34,8 @@ pub struct Client {
     access: ConnectionSettings,
     /// Whether any node has responded so far.
     has_connected: bool,
+    /// Whether a search has found only brokers that cannot check their metadata.
+    has_only_unchecked_nodes: bool,
 }
 
 impl Client {
@@ -46,6 +48,7 @@ impl Client {
             connection: None,
             access: access.clone(),
             has_connected: false,
+            has_only_unchecked_nodes: false,
         };
         let addresses = access.bootstrap.split(',').map(str::trim).filter(|address| !address.is_empty());
         addresses.for_each(|address| client.add_address(address));

@@ -1,4 +1,4 @@
-//! Commands do not believe a bootstrap node that is cut off from the other nodes.
+//! Commands believe neither a bootstrap node that is cut off, nor Metadata that names a leader which has stepped down.
 
 use super::*;
 
@@ -31,4 +31,20 @@ fn commands_switch_from_a_bootstrap_node_that_is_cut_off() {
     assert!(scrub.contains("in 1 replica(s)"), "{scrub}");
     cluster.network_faults().heal();
     cluster.wait_healthy(FORMATION_TIMEOUT);
+}
+
+#[test]
+fn commands_do_not_name_a_leader_that_has_stepped_down() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("former-leader", Options::five_nodes().with_proxies());
+    cluster.create_on_nodes("t", &[&[2, 3]], &[]);
+    cluster.run_command("cluster move-leader t 0 2");
+    cluster.network_faults().isolate(2, &[3]);
+    cluster.wait("the partition is listed as offline", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("topic list").1.contains("1 without a leader")
+    });
+    let (code, output) = cluster.try_command("cluster move-leader t 0 2 --timeout 2");
+    assert!(code == Some(1) && output.contains("timed out"), "{output}");
+    cluster.network_faults().heal();
+    cluster.run_command("cluster move-leader t 0 2");
 }

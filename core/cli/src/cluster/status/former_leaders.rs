@@ -1,5 +1,4 @@
-//! Finds the partitions that are offline although Metadata names a leader, for `cluster status` and `cluster
-//! recover-partitions`. Blocking.
+//! Finds the partitions that are offline although Metadata names a leader, for the commands that report leaders. Blocking.
 //!
 //! Invariant: an election or a move never makes a partition count as offline.
 
@@ -24,7 +23,7 @@ const LATEST_TIMESTAMP: i64 = -1;
 ///
 /// Only a node that reports offline partitions is probed, because its report does not name them all. It must reject a
 /// partition twice, with no successor in between, so that an election or a move does not count.
-pub(in crate::cluster) fn without_former_leaders(
+pub(crate) fn without_former_leaders(
     mut view: View,
     access: &ConnectionSettings,
     is_responding: impl Fn(i32) -> bool,
@@ -55,7 +54,23 @@ pub(in crate::cluster) fn without_former_leaders(
     view
 }
 
-/// Returns those of the partitions of which a node says that it is not the leader. They must be sorted by topic.
+/// Returns the names of those of the partitions whose leader, according to the view, says that it does not lead them.
+pub(in crate::cluster) fn rejected_by_leaders(
+    view: &View,
+    access: &ConnectionSettings,
+    partitions: &[&Partition],
+) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for (id, node) in &view.nodes {
+        let led = Vec::from_iter(partitions.iter().copied().filter(|one| one.leader == Some(*id)));
+        if !led.is_empty() {
+            names.extend(rejected_partitions(node, access, led).into_iter().map(Partition::name));
+        }
+    }
+    names
+}
+
+/// Returns those of the partitions of which a node says that it is not the leader.
 fn rejected_partitions<'a>(
     node: &Node,
     access: &ConnectionSettings,
