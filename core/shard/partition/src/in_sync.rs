@@ -13,6 +13,8 @@ pub struct Follower {
     /// The end of the log at the last check; `last_check_ms` is the time of that check.
     last_check_log_end: RaftIndex,
     last_check_ms: u64,
+    /// Whether the follower had the whole log at the last check.
+    had_whole_log: bool,
 }
 
 impl Follower {
@@ -24,7 +26,8 @@ impl Follower {
 
     /// Records the follower's matched index and the leader's log end at one check.
     pub fn update(&mut self, matched: RaftIndex, end: RaftIndex, now_ms: u64) {
-        if matched >= end {
+        // A quiescent group is not checked, so a follower that had the whole log has had it until shortly before this check.
+        if std::mem::replace(&mut self.had_whole_log, matched >= end) || matched >= end {
             self.caught_up_ms = Some(now_ms);
         } else if self.last_check_log_end > RaftIndex(0) && matched >= self.last_check_log_end {
             // The follower now has everything that the log held at the previous check, so it counts as caught

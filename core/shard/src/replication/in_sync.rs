@@ -136,6 +136,10 @@ impl Replication {
             let lag_ms =
                 if is_reachable { lag_ms } else { lag_ms.min(context.limits.timing.scaled(UNREACHABLE_MS)) };
             let is_recent = follower.caught_up_ms.is_some_and(|at_ms| now_ms - at_ms <= lag_ms);
+            if !is_reachable && !is_recent {
+                // Otherwise the longer limit would put it back into the ISR as soon as it is reachable.
+                *follower = Follower::default();
+            }
             // An unreachable follower needs rechecks only until it has dropped out of the ISR.
             has_lagging_follower |= node != Some(local_node)
                 && if is_reachable { member.matched < last_index } else { is_recent };

@@ -5,6 +5,7 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::*;
+use crate::Event;
 use crate::message::*;
 use crate::report::ReportScope;
 
@@ -212,6 +213,47 @@ fn a_restarted_follower_does_not_list_itself_as_in_sync_before_its_leader_does()
     cluster.drop_filter = None;
     cluster
         .wait_until("the leader's ISR arrives", |cluster| published_isr(cluster, follower, group).len() == 3);
+}
+
+#[test]
+fn a_follower_that_was_unreachable_returns_to_the_isr_only_once_it_has_caught_up() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    let behind = cluster.other_running_nodes(leader)[0];
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    cluster.advance(200);
+    cluster.drop_filter = Some(Box::new(move |from, to, message| {
+        [from.0, to.0].contains(&behind)
+            && matches!(message, PeerMessage::Raft { group: other, .. } if *other == group)
+    }));
+    cluster[leader].handle(Event::NodeDown { node: NodeId(behind), refused: false });
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    cluster.wait_until("the follower leaves the ISR", |cluster| {
+        cluster.current_leader(group).is_some_and(|leader| cluster.isr(leader, group).len() == 2)
+    });
+    cluster[leader].handle(Event::NodeUp(NodeId(behind)));
+    cluster.advance(500);
+    let leader = cluster.wait_for_leader(group);
+    assert!(!cluster.isr(leader, group).contains(&behind));
+    cluster.drop_filter = None;
+    cluster.wait_until("the follower rejoins the ISR", |cluster| {
+        cluster.current_leader(group).is_some_and(|leader| cluster.isr(leader, group).len() == 3)
+    });
+}
+
+#[test]
+fn the_time_without_writes_does_not_count_as_lag() {
+    let mut cluster = cluster_with_max_lag_ms("2000");
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    cluster.advance(3_000);
+    let slow = cluster.other_running_nodes(leader)[0];
+    cluster[slow].hold_wal_writes = true;
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    cluster.advance(300);
+    assert_eq!(cluster.isr(leader, group).len(), 3);
+    cluster.advance(2_000);
+    assert!(!cluster.isr(leader, group).contains(&slow));
 }
 
 #[test]
