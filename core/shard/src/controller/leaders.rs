@@ -25,6 +25,7 @@ use super::ControllerHost;
 use crate::context::ShardContext;
 use crate::fitness::Impairment;
 use crate::message::{LeaderEvent, PeerMessage, PeerOut};
+use crate::replication::in_sync::is_isr_inherited;
 
 /// Interval at which all partitions that this node leads are announced again.
 const ANNOUNCE_ALL_EVERY_MS: u64 = 3_000;
@@ -80,10 +81,12 @@ impl KnownLeaders {
     fn apply_event(&mut self, event: LeaderEvent, builder: &mut SnapshotBuilder) {
         let key = (event.topic_id, event.partition);
         if let Some(view) = builder.current().partition(&event.topic_id, event.partition) {
-            // Until its first leader is known, a view lists all replicas as in sync. That holds for a new partition, but
-            // not after a restart of this node.
-            let may_be_new = event.term <= Term(1) && self.last_announcement_ms.contains_key(&event.leader);
-            let is_isr_unknown = view.leader.is_none() && !may_be_new;
+            // A follower may learn of a leader before that announces its ISR. The view's ISR stands in for it only if the
+            // partition is new or the term inherits it, and no earlier announcement is still to come, as after a restart.
+            let is_newer = view.leader.is_none_or(|known| known.epoch < event.term.leader_epoch());
+            let is_isr_valid = (event.term <= Term(1) || is_isr_inherited(view, event.term))
+                && self.last_announcement_ms.contains_key(&event.leader);
+            let is_isr_unknown = is_newer && !is_isr_valid;
             builder.leader_changed(&event.topic_id, event.partition, event.term, event.leader);
             let leader_only = [event.leader];
             if let Some(in_sync) = event.in_sync.as_deref().or(is_isr_unknown.then_some(&leader_only[..])) {

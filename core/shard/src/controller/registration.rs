@@ -160,9 +160,15 @@ impl ControllerHost {
         registration.next_at_ms = now_ms + registration.backoff_ms;
         registration.refusal = None;
         if let ControllerReply::Refused(error, reason) = reply {
-            let reason = format!("this node is not registered: {reason}");
+            let mut reason = format!("this node is not registered: {reason}");
             // A timeout is routine during an election, and the next attempt follows.
             let is_error = *error != ResponseError::RequestTimedOut;
+            // There is no controller to say this if the missing disks have the majority of the metadata quorum.
+            if !is_error && self.bootstrap.is_some() {
+                reason.push_str(
+                    ". This node has no data: if its disk is not mounted, stop the node, mount the disk and start it again",
+                );
+            }
             registration.refusal = Some((reason.clone(), is_error));
             self.report_join_status(context, &reason, is_error);
         }

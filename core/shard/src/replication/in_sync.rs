@@ -13,9 +13,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use chronik_core_metadata::snapshot::PartitionView;
 use chronik_raft::driver::MemberProgress;
 use chronik_raft::leadership::Leadership;
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, Term};
 
 use super::Replication;
 use crate::Timer;
@@ -36,6 +37,12 @@ pub struct IsrChecks {
     is_timer_set: bool,
 }
 
+/// Returns whether a view's ISR still holds when `term` begins, because it is that of the preceding term. A view without a
+/// leader lists all replicas. A leader that was cut off announces the ISR of its own term until it learns of a successor.
+pub(crate) fn is_isr_inherited(view: &PartitionView, term: Term) -> bool {
+    view.leader.and_then(|leader| leader.epoch.term()).is_some_and(|known| known.0 + 1 >= term.0)
+}
+
 impl Replication {
     /// Initializes the ISR when this replica becomes leader. It keeps the reachable members of the previous leader's ISR.
     /// Every other follower must catch up first, unless the log has never had a record.
@@ -43,10 +50,10 @@ impl Replication {
         let members = context.driver.progress(group);
         let now_ms = context.now.mono_ms;
         let is_empty = context.driver.log_end_offset(group).is_some_and(|end| end.0 == 0);
-        // A view without a leader lists all replicas.
+        let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { return };
         let view = context.partition_view(group);
         let was_in_sync = |node: NodeId| {
-            is_empty || view.is_none_or(|view| view.leader.is_some() && view.in_sync.contains(&node))
+            is_empty || view.is_none_or(|view| is_isr_inherited(view, term) && view.in_sync.contains(&node))
         };
         // The quorum that has just committed this term's first entry is in sync, even if newer entries follow it.
         let commit = context.driver.commit(group);

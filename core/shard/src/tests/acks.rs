@@ -241,6 +241,26 @@ fn a_follower_that_was_unreachable_returns_to_the_isr_only_once_it_has_caught_up
 }
 
 #[test]
+fn the_isr_that_a_deposed_leader_announces_is_not_inherited() {
+    let (mut cluster, group, deposed) = Cluster::with_topic();
+    let others = cluster.other_running_nodes(deposed);
+    cluster.drop_filter = Some(Box::new(move |from, to, message| match message {
+        PeerMessage::Raft { group: other, .. } => *other == group && [from.0, to.0].contains(&deposed),
+        _ => false,
+    }));
+    cluster.isolate(deposed);
+    let successor = |cluster: &Cluster| cluster.current_leader(group).filter(|leader| *leader != deposed);
+    cluster.wait_until("a successor is elected", |cluster| successor(cluster).is_some());
+    cluster.produce(successor(&cluster).unwrap(), group, small_batch(), Acks::All);
+    others.iter().for_each(|node| cluster.kill(*node, true));
+    cluster.heal();
+    others.iter().for_each(|node| cluster.restart(*node));
+    cluster.wait_until("a leader is elected", |cluster| successor(cluster).is_some());
+    cluster.advance(200);
+    assert_eq!(cluster.isr(successor(&cluster).unwrap(), group), others);
+}
+
+#[test]
 fn the_time_without_writes_does_not_count_as_lag() {
     let mut cluster = cluster_with_max_lag_ms("2000");
     let group = cluster.create_topic(TOPIC, 1, &[]);
