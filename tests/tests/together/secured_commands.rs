@@ -54,6 +54,8 @@ fn a_missing_acl_is_reported_as_such() {
     let properties = cluster.directory().join("bob.properties");
     cluster.run_ok(&format!("user add bob --generate --write-config {}", properties.display()));
     cluster.run_ok("topic create t --partitions 1");
+    cluster.run_ok("topic create own --partitions 1");
+    cluster.run_ok("acl add --allow-principal User:bob --operation All --topic own");
     let as_bob = |line: &str| {
         let output = command_as(&properties, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
         (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
@@ -66,6 +68,7 @@ fn a_missing_acl_is_reported_as_such() {
         "cluster add 1",
         "cluster move-leader t 0 1",
         "topic describe t",
+        "topic alter own --replicas 1",
         "consume t --until-end",
         "group describe g",
         "user list",

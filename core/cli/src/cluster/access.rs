@@ -10,7 +10,7 @@ use chronik_net_client::brokers::Brokers;
 use chronik_net_client::client::Client;
 
 use super::checked_view::OUTDATED_MESSAGE;
-use super::{Failure, print_progress};
+use super::{Failure, print_warning};
 
 /// Connects to a node whose metadata is current, and prints a warning if there is none. Internal.
 ///
@@ -28,7 +28,7 @@ pub fn connect(args: &ClientArgs) -> Result<Brokers, Failure> {
 pub(crate) fn connect_with(access: &ConnectionSettings) -> Result<Client, Failure> {
     let mut client = Client::new(access);
     if !client.prefer_current_node()? {
-        print_progress(&format!("warning: {OUTDATED_MESSAGE}"));
+        print_warning(OUTDATED_MESSAGE);
     }
     Ok(client)
 }

@@ -30,7 +30,7 @@ use super::checked_view::{CheckedView, DESCRIBE_TOPICS_HINT, OUTDATED_MESSAGE, m
 use super::layout::ShardLayout;
 use super::plan::{self, Move};
 use super::status::rejected_by_leaders;
-use super::view::{Partition, View};
+use super::view::{DESCRIBE_DENIED_MESSAGE, Partition, View};
 use super::{Failure, Outcome};
 
 /// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
@@ -225,9 +225,7 @@ impl ClusterAdmin {
             self.backoff_or_fail(response.error_code, response.error_message.as_ref())?;
         }
         let timeout_message = format!("node {node} is still a member of the metadata quorum");
-        self.wait_until(&timeout_message, |view| {
-            view.quorum_error.is_none() && !view.nodes.contains_key(&node)
-        })?;
+        self.wait_until(&timeout_message, |view| !view.nodes.contains_key(&node))?;
         let text = format!(
             "node {node} is removed from the cluster: disable its service, and empty its data directory before reusing \
              it\n"
@@ -258,6 +256,10 @@ impl ClusterAdmin {
         let mut is_first = true;
         loop {
             let checked = CheckedView::read(&mut self.client)?;
+            // Without the reassignments, the old and new replicas of a move would all seem to stay.
+            if checked.view.is_denied {
+                return Err(Failure::Refused(DESCRIBE_DENIED_MESSAGE.to_owned()));
+            }
             if checked.is_current {
                 return Ok(checked);
             }
@@ -304,7 +306,7 @@ impl ClusterAdmin {
     /// its own. If the node was removed from the quorum, the active controller says how it can join again.
     fn make_voter(&mut self, node: i32) -> Result<(), Failure> {
         let view = self.read_view()?;
-        if view.quorum_error.is_none() && view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
+        if view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
             let request = AddRaftVoterRequest::default()
                 .with_cluster_id(Some(StrBytes::from_string(view.cluster_id)))
                 .with_timeout_ms(REQUEST_TIMEOUT_MS)

@@ -28,10 +28,10 @@ pub(super) const DESCRIBE_TOPICS_HINT: &str = "a super user can allow it: chroni
 const UNUSED_TOPIC: &str = "-.-";
 
 /// The view of a node whose metadata is current, if there is one.
-pub(super) struct CheckedView {
+pub(crate) struct CheckedView {
     pub(super) view: View,
     /// Whether the view has every change that was acknowledged before it was read.
-    pub(super) is_current: bool,
+    pub(crate) is_current: bool,
     /// By node, the number of replicas that the view lacks because of ACLs. No entry is 0. `None` if only nodes of an older
     /// version respond, which do not count them.
     pub(super) hidden_replicas: Option<BTreeMap<i32, usize>>,
@@ -39,7 +39,7 @@ pub(super) struct CheckedView {
 
 impl CheckedView {
     /// Queries the cluster, and leaves the client connected to the node that responded.
-    pub(super) fn read(client: &mut Client) -> Result<Self, Failure> {
+    pub(crate) fn read(client: &mut Client) -> Result<Self, Failure> {
         match Self::read_once(client)? {
             // A node that stops or has fenced itself serves only the first requests, and its successor is unchecked.
             (_, true) => Ok(Self::read_once(client)?.0),
@@ -75,7 +75,7 @@ impl CheckedView {
         let count: usize = self.hidden_replicas.as_ref()?.values().sum();
         (count > 0).then(|| {
             format!(
-                "warning: the partitions of {count} replica(s) are left out, because this user may not describe their \
+                "the partitions of {count} replica(s) are left out, because this user may not describe their \
                  topics; {DESCRIBE_TOPICS_HINT}"
             )
         })

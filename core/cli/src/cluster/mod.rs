@@ -184,6 +184,11 @@ pub fn print_outcome(as_json: bool, result: Result<Outcome, Failure>) -> ExitCod
     }
 }
 
+/// Prints a warning to standard error.
+fn print_warning(warning: &str) {
+    print_progress(&format!("warning: {warning}"));
+}
+
 /// Ignores a broken pipe and returns any other error.
 pub(crate) fn ignore_broken_pipe(error: io::Error) -> io::Result<()> {
     match error.kind() {
@@ -225,19 +230,21 @@ fn execute_on(args: &ClusterArgs, client: Client, checked: CheckedView) -> Resul
         ClusterCommand::Rebalance { by, .. } => by != "load",
         command => matches!(command, ClusterCommand::Status | ClusterCommand::Add { rebalance: true, .. }),
     };
-    checked.hidden_warning().iter().filter(|_| counts_partitions).for_each(|line| print_progress(line));
-    let CheckedView { view, is_current, hidden_replicas } = checked;
+    let mut warnings = Vec::from_iter(checked.hidden_warning().filter(|_| counts_partitions));
+    if !checked.is_current && matches!(args.command, ClusterCommand::Status) {
+        warnings.push(OUTDATED_MESSAGE.to_owned());
+    }
+    warnings.iter().for_each(|warning| print_warning(warning));
+    let CheckedView { view, hidden_replicas, .. } = checked;
     let access = client.access().clone();
     let mut cluster_admin = change::ClusterAdmin::new(client, args.timeout);
     match &args.command {
         ClusterCommand::Status => {
-            if !is_current {
-                print_progress(&format!("warning: {OUTDATED_MESSAGE}"));
-            }
             let view = status::without_silent_nodes(view, &access);
             let layout = ShardLayout::read(&view, &access);
             let view = status::without_former_leaders(view, &access, |node| layout.shard_count(node) > 0);
-            let outcome = status::status(&view, &hidden_replicas.unwrap_or_default(), &layout);
+            let mut outcome = status::status(&view, &hidden_replicas.unwrap_or_default(), &layout);
+            outcome.json["warnings"] = json!(warnings);
             Ok(balancer::with_summary(outcome, &view, &access))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be

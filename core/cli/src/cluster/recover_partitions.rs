@@ -151,7 +151,7 @@ fn leaderless_partitions(
     access: &ConnectionSettings,
 ) -> Result<Vec<String>, Failure> {
     let checked = CheckedView::read(client)?;
-    checked.hidden_warning().iter().for_each(|line| print_progress(line));
+    checked.hidden_warning().iter().for_each(|warning| super::print_warning(warning));
     let mut view = checked.view;
     view.partitions.retain(|one| {
         (args.topic.is_empty() || args.topic.contains(&one.topic))
@@ -221,8 +221,8 @@ fn wait_for_leaders(
             let key = (&result.topic, result.partition);
             let found = view.partitions.binary_search_by(|one| (&one.topic, one.index).cmp(&key));
             if found.is_err() && hidden_replicas.as_ref().is_none_or(|counts| !counts.is_empty()) {
-                print_progress(&format!(
-                    "warning: the leader of {} was not checked, because this user may not describe its topic",
+                super::print_warning(&format!(
+                    "the leader of {} was not checked, because this user may not describe its topic",
                     name(result)
                 ));
             }

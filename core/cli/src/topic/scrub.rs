@@ -19,7 +19,7 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, MetadataResponse};
 use serde_json::json;
 
-use crate::cluster::checked_view::OUTDATED_MESSAGE;
+use crate::cluster::checked_view::{CheckedView, OUTDATED_MESSAGE};
 use crate::cluster::{Failure, Outcome};
 
 const BAR_WIDTH: usize = 30;
@@ -34,7 +34,7 @@ struct Scrub<'a> {
 
 pub(crate) fn run(brokers: &mut Brokers, topic: &str) -> Result<Outcome, Failure> {
     // An outdated node may not know all partitions and replicas.
-    let is_current = brokers.client.prefer_current_node()?;
+    let is_current = CheckedView::read(&mut brokers.client)?.is_current;
     brokers.leaders(topic)?;
     let request = all_topics()
         .with_topics(Some(vec![MetadataRequestTopic::default().with_name(Some(topic_name(topic)))]));

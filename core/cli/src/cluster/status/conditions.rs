@@ -65,7 +65,7 @@ pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<Str
                 && !offline.is_empty()
                 && condition.partitions.iter().all(|name| offline.contains(name))
             || condition.is(Kind::UnderReplicated)
-                && view.under_replicated().chain(view.reassigning()).next().is_some()
+                && (view.under_replicated().next().is_some() || is_explained_by_moves(view, condition))
             || condition.is(Kind::NodeUnreachable)
                 && view.nodes.get(&condition.node).is_none_or(|node| !node.is_up)
     };
@@ -82,6 +82,13 @@ pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<Str
         }
     }
     problems
+}
+
+/// Returns whether the replicas that a condition counts as missing may all be those of moves. The view cannot tell for a
+/// partition that the condition does not name, because the user may not be allowed to describe it.
+fn is_explained_by_moves(view: &View, condition: &Condition) -> bool {
+    let led_count = view.reassigning().filter(|partition| partition.leader == Some(condition.node)).count();
+    view.reassigning().next().is_some() && condition.count <= led_count.max(condition.partitions.len())
 }
 
 /// Returns the warnings that the command does not find by itself.

@@ -242,3 +242,24 @@ fn the_quorum_counts_as_lost_only_if_no_majority_has_a_controller() {
         );
     }
 }
+
+#[test]
+fn a_move_does_not_excuse_an_under_replicated_partition_that_the_user_cannot_see() {
+    use chronik_core_health::{Conditions, Kind};
+
+    let mut view = three_node_view();
+    view.partitions[0].removing = vec![3];
+    let moved = view.partitions[0].topic.clone();
+    for (node, topics, is_ok) in
+        [(1, vec![moved.as_str()], true), (1, vec![&moved, "secret"], false), (2, vec!["secret"], false)]
+    {
+        let mut conditions = Conditions::default();
+        topics
+            .iter()
+            .for_each(|topic| conditions.add_partition(Kind::UnderReplicated, node, "lag", (topic, 0)));
+        conditions.retain_topics(|topic| topic == moved);
+        let reports = vec![(node, Ok(conditions))];
+        let outcome = super::health(&view, &consistent_responses(), &reports, Vec::new(), Vec::new());
+        assert_eq!(outcome.is_ok, is_ok, "{topics:?}: {}", outcome.text);
+    }
+}
