@@ -9,19 +9,20 @@
 //! The health paths need no authentication. If the other paths require authentication, health responses omit
 //! topic names.
 
-use std::sync::atomic::Ordering;
+use std::sync::PoisonError;
 
 use chronik_core_health::{Condition, Conditions, Kind};
 use chronik_net::rt::clock;
 use chronik_wal::types::NodeId;
 use serde_json::{Value, json};
 
+use super::catch_up::{PARTIAL_NETWORK_DETECTION_MS, local_replicas};
 use super::collector::Families;
 use super::inspect::{Replies, inspect, partition_name};
 use super::request::Response;
 use super::{NodeView, State, certificates};
 use crate::conditions::{NodeState, STALE_ACLS};
-use crate::metadata::snapshot::{PartitionView, Snapshot};
+use crate::metadata::snapshot::Snapshot;
 use crate::runtime::directory_watch::DirectoryWatch;
 use crate::shard::report::{MetadataReport, ReportScope};
 
@@ -158,11 +159,8 @@ fn readiness(state: &State, replies: Option<&Replies>) -> Health {
         let reason = "starting: clients are accepted once this node is registered in its cluster";
         health.reasons.push(reason.to_owned());
     }
-    // Checked only until the node has caught up once: a later lag or election must not take every node out of
-    // service.
-    if health.is_ok() && !state.has_caught_up.load(Ordering::Relaxed) {
-        health.reasons.extend(catching_up_reason(&snapshot, replies));
-        state.has_caught_up.fetch_or(health.is_ok(), Ordering::Relaxed);
+    if health.is_ok() {
+        health.reasons.extend(catching_up_reason(state, &snapshot, replies, &health.conditions));
     }
     if health.is_ok() && state.endpoint_security.security.has_stale_acls(clock::boottime_ms) {
         health.reasons.push(STALE_ACLS.to_owned());
@@ -171,39 +169,27 @@ fn readiness(state: &State, replies: Option<&Replies>) -> Health {
 }
 
 /// Returns a reason if this node is still catching up, in which case a rolling restart must not continue.
-fn catching_up_reason(snapshot: &Snapshot, replies: &Replies) -> Option<String> {
+fn catching_up_reason(
+    state: &State,
+    snapshot: &Snapshot,
+    replies: &Replies,
+    conditions: &Conditions,
+) -> Option<String> {
+    let mut catch_up = state.catch_up.lock().unwrap_or_else(PoisonError::into_inner);
+    if catch_up.is_complete() {
+        return None;
+    }
     if super::cluster::metadata_report(replies).is_some_and(|metadata| metadata.is_joining) {
         return Some("catching up: this node is not yet a voter in the metadata quorum".to_owned());
     }
-    let partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
-    let local_partitions = partitions.filter(|partition| partition.replica_on(snapshot.node).is_some());
-    let (with_quorum, without_quorum): (Vec<_>, Vec<_>) =
-        local_partitions.partition(|partition| has_quorum(snapshot, partition));
-    // Until a partition's leader has contacted this node, the node knows only the ISR from before its
-    // restart. Replicas without a known leader therefore also count as not in sync.
-    let leaderless: usize = replies.reports.iter().map(|report| report.totals.offline).sum();
-    let behind = with_quorum.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
-    let count = behind.max(leaderless.saturating_sub(without_quorum.len()));
+    let is_settled = |since_ms: &u64| since_ms + PARTIAL_NETWORK_DETECTION_MS <= clock::boottime_ms();
+    let are_peers_down = state.accepting_since_ms.get().is_none_or(is_settled)
+        && !conditions.iter().any(|one| one.is(Kind::PartialNetwork));
+    let leaderless_count = replies.reports.iter().map(|report| report.totals.offline).sum();
+    let count = catch_up.update(&local_replicas(snapshot), leaderless_count, are_peers_down);
     (count > 0).then(|| {
         format!("catching up: {count} replicas on this node are not yet in sync; `cluster health` lists them")
     })
-}
-
-/// Whether a majority of a partition's brokers is up. Without a majority, the replica could never catch up.
-fn has_quorum(snapshot: &Snapshot, partition: &PartitionView) -> bool {
-    2 * partition.nodes().filter(|node| !snapshot.fenced.contains(node)).count() > partition.nodes().count()
-}
-
-/// Whether the node's replica is outside the ISR, or is still replacing a lost replica. A replica that a
-/// reassignment adds or removes does not count.
-fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
-    let [is_joining, is_leaving] = [&partition.adding, &partition.removing]
-        .map(|replicas| replicas.iter().any(|replica| replica.node == node));
-    match (is_joining, is_leaving) {
-        (true, true) => true,
-        (false, false) => partition.leader.is_none() || !partition.in_sync.contains(&node),
-        _ => false,
-    }
 }
 
 /// Returns a reason if the metadata quorum has no leader. Metadata cannot be changed in that state, although

@@ -25,6 +25,7 @@
 //! available from before recovery until the end of a clean shutdown.
 
 mod access;
+mod catch_up;
 pub(crate) mod certificates;
 mod client_metrics;
 mod cluster;
@@ -48,7 +49,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use arc_swap::ArcSwap;
 use chronik_core_mirror::Mirrors;
@@ -120,8 +121,9 @@ struct State {
     directories: OnceLock<DirectoryWatch>,
     /// Whether client connections are accepted.
     is_accepting_clients: AtomicBool,
-    /// Whether all replicas on this node have been in sync at some point since startup.
-    has_caught_up: AtomicBool,
+    /// The time since which they are accepted.
+    accepting_since_ms: OnceLock<u64>,
+    catch_up: Mutex<catch_up::CatchUp>,
     stopping: AtomicBool,
 }
 
@@ -134,7 +136,8 @@ impl State {
             view: OnceLock::new(),
             directories: OnceLock::new(),
             is_accepting_clients: AtomicBool::new(false),
-            has_caught_up: AtomicBool::new(false),
+            accepting_since_ms: OnceLock::new(),
+            catch_up: Mutex::default(),
             stopping: AtomicBool::new(false),
         }
     }
@@ -229,6 +232,7 @@ impl AdminEndpoint {
 
     /// Records that client connections are accepted.
     pub fn set_accepting_clients(&self) {
+        self.state.accepting_since_ms.get_or_init(clock::boottime_ms);
         self.state.is_accepting_clients.store(true, Ordering::Release);
     }
 
