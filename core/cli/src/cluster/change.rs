@@ -4,7 +4,7 @@
 //! loses nothing, and resumes when it is run again. Progress goes to standard error, the outcome to standard
 //! output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ use super::layout::ShardLayout;
 use super::plan::{self, Move};
 use super::status::rejected_by_leaders;
 use super::view::{DESCRIBE_DENIED_MESSAGE, Partition, View};
-use super::{Failure, Outcome};
+use super::{Failure, Outcome, print_warning};
 
 /// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
 const REASSIGNMENT_BATCH_SIZE: usize = 50;
@@ -337,7 +337,14 @@ impl ClusterAdmin {
                  changed: run the command again later"
             )));
         }
-        let view = self.read_view()?;
+        // The plan counts the moves that were already running as complete.
+        let running = BTreeSet::from_iter(planned_on.reassigning().map(Partition::name));
+        let view =
+            self.wait_for_reassignments(|one| one.is_reassigning() && running.contains(&one.name()))?;
+        let offline_count = view.offline().count();
+        if offline_count > 0 {
+            print_warning(&format!("{offline_count} partition(s) have no leader; `cluster health` says why"));
+        }
         let has_non_preferred_leader = |partition: &&Partition| {
             let first = partition.replicas.first().copied();
             partition.leader.is_some() && partition.leader != first

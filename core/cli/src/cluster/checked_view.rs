@@ -88,12 +88,14 @@ pub(super) fn may_lack_topics(client: &mut Client) -> Result<bool, Failure> {
     if acls.error_code == ResponseError::SecurityDisabled.code() {
         return Ok(false);
     }
-    // A user who may describe the name of every ACL, and a name that no ACL has, may describe every topic.
+    // A user may describe every topic if that holds for each ACL's name, for a longer name, which only its prefixes match,
+    // and for a name that no ACL has.
     let resources = acls.resources.iter().filter(|one| one.resource_type == ResourceType::Topic.code());
     let names = resources.map(|one| one.resource_name.as_str()).filter(|name| *name != "*");
     let topics = names
-        .chain([UNUSED_TOPIC])
-        .map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
+        .flat_map(|name| [name.to_owned(), format!("{name}{UNUSED_TOPIC}")])
+        .chain([UNUSED_TOPIC.to_owned()])
+        .map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(&name))));
     let request = all_topics().with_topics(Some(topics.collect()));
     let metadata: MetadataResponse = client.send(ApiKey::Metadata, &request)?;
     Ok(metadata.topics.iter().any(|topic| topic.error_code == ResponseError::TopicAuthorizationFailed.code()))

@@ -44,7 +44,7 @@ use serde_json::{Value, json};
 pub use self::change::print_progress;
 use self::checked_view::{CheckedView, OUTDATED_MESSAGE};
 use self::layout::ShardLayout;
-pub(crate) use self::status::without_former_leaders;
+pub(crate) use self::status::without_responding_former_leaders;
 use self::view::View;
 use crate::store_view::StoreView;
 

@@ -11,16 +11,20 @@ use chronik_net_client::coordinator::{Coordinator, TopicPartition};
 use chronik_net_client::error::error_text;
 use chronik_net_client::offsets::{offset_ranges_with_timeout, resolve_topics};
 use chronik_net_client::position::OffsetSpec;
+use chronik_net_client::requests::{all_topics, topic_name};
 use chronik_net_codec::ApiKey;
 use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse};
+use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse, MetadataResponse};
 use serde_json::{Value, json};
 
 use self::view::{format_description, format_list};
 use crate::args::{GroupArgs, GroupCommand};
 use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome, table};
+
+/// The topic whose partition leaders coordinate the groups.
+const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 
 /// Runs one command.
 #[must_use]
@@ -56,8 +60,17 @@ fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
         }
     }
     node_errors.iter().for_each(|reason| print_progress(&format!("groups may be missing; {reason}")));
+    // A node that is down is not listed, and so gives no error.
+    let metadata: MetadataResponse = brokers.client.send(ApiKey::Metadata, &all_topics())?;
+    let offsets = metadata.topics.iter().filter(|topic| topic.name == Some(topic_name(CONSUMER_OFFSETS)));
+    let offline_count = offsets.flat_map(|topic| &topic.partitions).filter(|row| row.leader_id.0 < 0).count();
+    if offline_count > 0 {
+        print_progress(&format!(
+            "groups may be missing; {offline_count} partition(s) of {CONSUMER_OFFSETS} have no leader"
+        ));
+    }
     let groups: Vec<_> = groups.into_values().collect();
-    if groups.is_empty() && node_errors.is_empty() {
+    if groups.is_empty() && node_errors.is_empty() && offline_count == 0 {
         print_progress("there is no group yet; consumers create them");
     }
     Ok(Outcome { is_ok: node_errors.is_empty(), ..format_list(&groups) })

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::change::print_progress;
 use crate::cluster::view::{Partition, View};
-use crate::cluster::{Failure, Outcome, table, without_former_leaders};
+use crate::cluster::{Failure, Outcome, table, without_responding_former_leaders};
 use crate::store_view::StoreView;
 
 /// DescribeConfigs and IncrementalAlterConfigs: the resource is a topic.
@@ -29,8 +29,10 @@ fn read_view(brokers: &mut Brokers, is_shown: impl Fn(&Partition) -> bool) -> Re
     let mut view = View::read(&mut brokers.client)?;
     view.partitions.retain(is_shown);
     // Without a controller, nodes that do not respond count as up.
-    let can_probe = view.quorum_error.is_none();
-    Ok(without_former_leaders(view, &brokers.access, |_| can_probe))
+    if view.quorum_error.is_some() {
+        return Ok(view);
+    }
+    Ok(without_responding_former_leaders(view, &brokers.access))
 }
 
 /// `topic list`.

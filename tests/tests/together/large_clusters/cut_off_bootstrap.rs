@@ -9,9 +9,21 @@ fn commands_switch_from_a_bootstrap_node_that_is_cut_off() {
     cluster.create_on_nodes("t", &[&[2]], &[]);
     cluster.create_on_nodes("deleted", &[&[2]], &[]);
     cluster.network_faults().isolate(1, &[2, 3, 4, 5]);
+    // On a busy machine, the other nodes may lose their controller for a moment. The command then says so.
     let run = |cluster: &Cluster, node: i32, line: &str| {
-        let mut command = Command::new(server_binary());
-        program::run(line, command.args(line.split(' ')).args(["--bootstrap", &cluster.address(node)]))
+        let deadline = std::time::Instant::now() + FORMATION_TIMEOUT;
+        loop {
+            let mut command = Command::new(server_binary());
+            command.args(line.split(' ')).args(["--bootstrap", &cluster.address(node)]);
+            let output = command.output().unwrap();
+            let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            let is_repeatable = !line.starts_with("topic create") && !line.starts_with("topic delete");
+            if !is_repeatable || !text.contains("may be outdated") {
+                assert!(output.status.success(), "{line}: {text}");
+                return text;
+            }
+            assert!(std::time::Instant::now() < deadline, "timed out: {line}: {text}");
+        }
     };
     cluster.wait("node 1 is fenced", FORMATION_TIMEOUT, |cluster| {
         cluster.view(2).is_some_and(|view| view.brokers.len() == 4)
@@ -47,4 +59,21 @@ fn commands_do_not_name_a_leader_that_has_stepped_down() {
     assert!(code == Some(1) && output.contains("timed out"), "{output}");
     cluster.network_faults().heal();
     cluster.run_command("cluster move-leader t 0 2");
+}
+
+#[test]
+fn commands_do_not_name_a_leader_that_has_restarted_with_a_corrupt_replica() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("corrupt-leader");
+    cluster.allow_in_log("t-0");
+    fill_segments(&mut cluster, &[2]);
+    cluster.stop(2);
+    fs::remove_file(cluster.data_dir(2).join(format!("data/t-0/{:020}.log", 2))).unwrap();
+    cluster.spawn(2);
+    cluster.wait("the partition is listed as offline", FORMATION_TIMEOUT, |cluster| {
+        let status = cluster.try_command("cluster status").1;
+        status.contains("(5 up)") && status.contains("(1 offline")
+    });
+    let (code, output) = cluster.try_command("cluster move-leader t 0 2 --timeout 2");
+    assert!(code == Some(1) && output.contains("timed out"), "{output}");
 }

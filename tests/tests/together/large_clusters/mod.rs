@@ -121,6 +121,20 @@ fn an_unregistered_node_that_returns_empty_cannot_elect_a_replica_that_is_behind
 }
 
 #[test]
+fn a_rebalance_waits_for_the_moves_that_are_already_running() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("running-move");
+    cluster.create_on_nodes("t", &[&[1, 2]], &[]);
+    cluster.kill(5);
+    cluster.reassign("t", &[1, 5]);
+    let (code, output) = cluster.try_command("cluster rebalance --timeout 3");
+    assert!(code == Some(1) && output.contains("timed out"), "{output}");
+    cluster.restart(5);
+    cluster.run_command("cluster rebalance");
+    assert!(cluster.run_command("cluster status").contains(" 0 reassigning"));
+}
+
+#[test]
 fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
     let _machine = lock::machine_shared();
     let mut cluster = start("idle-node");

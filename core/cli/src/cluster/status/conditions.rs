@@ -32,7 +32,8 @@ pub(in crate::cluster) fn read(
 
 /// Returns whether a node reports partitions that are offline. An election or a move is not reported.
 pub(super) fn reports_offline_partitions(address: &str, access: &ConnectionSettings) -> bool {
-    query(address, access).is_ok_and(|found| found.iter().any(|one| one.is(Kind::PartitionsOffline)))
+    let is_offline = |one: &Condition| one.is(Kind::PartitionsOffline) || one.is(Kind::ReplicaCorrupt);
+    query(address, access).is_ok_and(|found| found.iter().any(is_offline))
 }
 
 fn query(address: &str, access: &ConnectionSettings) -> Result<Conditions, String> {
@@ -87,7 +88,9 @@ pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<Str
 /// Returns whether the replicas that a condition counts as missing may all be those of moves. The view cannot tell for a
 /// partition that the condition does not name, because the user may not be allowed to describe it.
 fn is_explained_by_moves(view: &View, condition: &Condition) -> bool {
-    let led_count = view.reassigning().filter(|partition| partition.leader == Some(condition.node)).count();
+    // A move whose replicas are all in sync, as while it only removes some, explains nothing.
+    let led = view.reassigning().filter(|one| one.leader == Some(condition.node));
+    let led_count = led.filter(|one| one.replicas.iter().any(|node| !one.in_sync.contains(node))).count();
     view.reassigning().next().is_some() && condition.count <= led_count.max(condition.partitions.len())
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: an election or a move never makes a partition count as offline.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::Client;
@@ -23,7 +24,7 @@ const LATEST_TIMESTAMP: i64 = -1;
 ///
 /// Only a node that reports offline partitions is probed, because its report does not name them all. It must reject a
 /// partition twice, with no successor in between, so that an election or a move does not count.
-pub(crate) fn without_former_leaders(
+pub(in crate::cluster) fn without_former_leaders(
     mut view: View,
     access: &ConnectionSettings,
     is_responding: impl Fn(i32) -> bool,
@@ -32,7 +33,7 @@ pub(crate) fn without_former_leaders(
     for (id, node) in view.nodes.iter().filter(|(id, node)| node.is_up && is_responding(**id)) {
         let led = Vec::from_iter(view.partitions.iter().filter(|one| one.leader == Some(*id)));
         if !led.is_empty() && conditions::reports_offline_partitions(&node.address, access) {
-            suspects.push((node, rejected_partitions(node, access, led)));
+            suspects.push((node, rejected_partitions(node, access, led).unwrap_or_default()));
         }
     }
     suspects.retain(|(_, partitions)| !partitions.is_empty());
@@ -46,7 +47,9 @@ pub(crate) fn without_former_leaders(
         let found = newer.partitions.binary_search_by(|one| (&one.topic, one.index).cmp(&key));
         found.is_ok_and(|at| [None, old.leader].contains(&newer.partitions[at].leader))
     };
-    let rejected = suspects.into_iter().flat_map(|(node, led)| rejected_partitions(node, access, led));
+    let rejected = suspects
+        .into_iter()
+        .flat_map(|(node, led)| rejected_partitions(node, access, led).unwrap_or_default());
     let offline: BTreeSet<String> = rejected.filter(lacks_successor).map(Partition::name).collect();
     for partition in view.partitions.iter_mut().filter(|one| offline.contains(&one.name())) {
         partition.leader = None;
@@ -54,7 +57,27 @@ pub(crate) fn without_former_leaders(
     view
 }
 
-/// Returns the names of those of the partitions whose leader, according to the view, says that it does not lead them.
+/// Like [`without_former_leaders`], for a caller that does not know which nodes respond. The leaders are probed in parallel,
+/// and one that is silent for [`CONVERGENCE_TIMEOUT`] keeps its partitions.
+pub(crate) fn without_responding_former_leaders(view: View, access: &ConnectionSettings) -> View {
+    let leaders: BTreeSet<i32> = view.partitions.iter().filter_map(|one| one.leader).collect();
+    let (sender, receiver) = std::sync::mpsc::channel();
+    for (&id, node) in view.nodes.iter().filter(|(id, node)| node.is_up && leaders.contains(*id)) {
+        let (sender, address, access) = (sender.clone(), node.address.clone(), access.clone());
+        // The thread is not joined, because a paused node holds it until the connection times out.
+        std::thread::spawn(move || {
+            conditions::reports_offline_partitions(&address, &access) && sender.send(id).is_ok()
+        });
+    }
+    drop(sender);
+    let started = std::time::Instant::now();
+    let next = || receiver.recv_timeout(CONVERGENCE_TIMEOUT.saturating_sub(started.elapsed())).ok();
+    let suspects: BTreeSet<i32> = std::iter::from_fn(next).collect();
+    without_former_leaders(view, access, |node| suspects.contains(&node))
+}
+
+/// Returns the names of those of the partitions whose leader, according to the view, says that it does not lead them, or
+/// accepts a connection and stays silent. An address that cannot be reached may be meant for another network.
 pub(in crate::cluster) fn rejected_by_leaders(
     view: &View,
     access: &ConnectionSettings,
@@ -64,7 +87,11 @@ pub(in crate::cluster) fn rejected_by_leaders(
     for (id, node) in &view.nodes {
         let led = Vec::from_iter(partitions.iter().copied().filter(|one| one.leader == Some(*id)));
         if !led.is_empty() {
-            names.extend(rejected_partitions(node, access, led).into_iter().map(Partition::name));
+            let rejected = match rejected_partitions(node, access, led.clone()) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => led,
+                result => result.unwrap_or_default(),
+            };
+            names.extend(rejected.into_iter().map(Partition::name));
         }
     }
     names
@@ -75,7 +102,7 @@ fn rejected_partitions<'a>(
     node: &Node,
     access: &ConnectionSettings,
     mut partitions: Vec<&'a Partition>,
-) -> Vec<&'a Partition> {
+) -> io::Result<Vec<&'a Partition>> {
     let topics = partitions.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
         let rows = of_topic.iter().map(|one| {
             ListOffsetsPartition::default().with_partition_index(one.index).with_timestamp(LATEST_TIMESTAMP)
@@ -85,10 +112,11 @@ fn rejected_partitions<'a>(
     });
     let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(topics.collect());
     let response: Option<ListOffsetsResponse> =
-        Client::send_to_node(&node.address, access, ApiKey::ListOffsets, &request).ok().flatten();
+        Client::send_to_node(&node.address, access, ApiKey::ListOffsets, &request)?;
     // The response keeps the order of the request.
     let mut rows = response.into_iter().flat_map(|one| one.topics).flat_map(|topic| topic.partitions);
-    let not_leader = ResponseError::NotLeaderOrFollower.code();
-    partitions.retain(|_| rows.next().is_some_and(|row| row.error_code == not_leader));
-    partitions
+    // The second is the response of a replica that was found corrupt when its node restarted.
+    let not_leader = [ResponseError::NotLeaderOrFollower.code(), ResponseError::KafkaStorageError.code()];
+    partitions.retain(|_| rows.next().is_some_and(|row| not_leader.contains(&row.error_code)));
+    Ok(partitions)
 }

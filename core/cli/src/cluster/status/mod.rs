@@ -11,8 +11,8 @@ use chronik_text::terminal::printable;
 use kafka_protocol::messages::MetadataResponse;
 use serde_json::{Value, json};
 
-pub(super) use self::former_leaders::rejected_by_leaders;
-pub(crate) use self::former_leaders::without_former_leaders;
+pub(crate) use self::former_leaders::without_responding_former_leaders;
+pub(super) use self::former_leaders::{rejected_by_leaders, without_former_leaders};
 use super::layout::{ShardLayout, ShardUsage};
 use super::view::{DESCRIBE_DENIED_MESSAGE, Node, Partition, View, all_topics};
 use super::{Outcome, table};

@@ -250,9 +250,12 @@ fn a_move_does_not_excuse_an_under_replicated_partition_that_the_user_cannot_see
     let mut view = three_node_view();
     view.partitions[0].removing = vec![3];
     let moved = view.partitions[0].topic.clone();
-    for (node, topics, is_ok) in
-        [(1, vec![moved.as_str()], true), (1, vec![&moved, "secret"], false), (2, vec!["secret"], false)]
-    {
+    for (node, topics, is_ok) in [
+        (1, vec![moved.as_str()], true),
+        (1, vec![&moved, "secret"], false),
+        (1, vec!["secret"], false),
+        (2, vec!["secret"], false),
+    ] {
         let mut conditions = Conditions::default();
         topics
             .iter()
