@@ -6,7 +6,8 @@
 //!
 //! A cut causes no errors, like an unplugged cable. No bytes pass in either direction of an affected
 //! connection, existing connections stay open, and new ones are accepted but receive nothing. When the cut is
-//! healed, the blocked bytes arrive late, as they would with TCP.
+//! healed, the blocked bytes arrive late, as they would with TCP. A connection that was opened and closed during the cut
+//! never arrives.
 //!
 //! A dead node refuses connections, and its peers rely on that (core/docs/safety.md, rule 17). The proxy
 //! therefore listens only while its node does, and it stops listening before it closes a dead node's
@@ -26,8 +27,10 @@ const MAGIC: &[u8] = b"CHRK";
 /// the versions and the shard count.
 const NODE_ID_OFFSET: usize = 64 + 4 + 8;
 const HANDSHAKE_BYTES: usize = NODE_ID_OFFSET + 4;
-/// Polling interval for noticing that a cut has started or ended, or that the proxy is stopping.
+/// Polling interval for new connections, and for noticing that the proxy is stopping.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Polling interval for the end of a cut. A cut among five nodes blocks about a hundred threads.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between attempts to connect to a dead node's port.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of bytes forwarded at once.
@@ -192,8 +195,10 @@ impl Shared {
 
     /// Serves one connection. Any failure closes both sides.
     fn serve(self: &Arc<Self>, mut peer_stream: TcpStream) {
-        let Some((from, handshake)) = self.read_handshake(&mut peer_stream) else { return };
-        self.wait_while_blocked(from);
+        let Some((from, mut handshake)) = self.read_handshake(&mut peer_stream) else { return };
+        if self.hold_while_blocked(from, &mut peer_stream, &mut handshake).is_none() {
+            return;
+        }
         let Ok(mut node_stream) = TcpStream::connect(self.node_address) else {
             self.mark_node_dead();
             return;
@@ -237,9 +242,28 @@ impl Shared {
         Some((from, handshake))
     }
 
+    /// Holds a new connection until the cut is healed, and collects what it sends. Returns `None` if it is closed first.
+    /// Every shard of a node that is cut off keeps connecting, so abandoned attempts must not keep their threads.
+    fn hold_while_blocked(&self, from: i32, stream: &mut TcpStream, received: &mut Vec<u8>) -> Option<()> {
+        stream.set_read_timeout(Some(BLOCKED_POLL_INTERVAL)).ok()?;
+        let mut buffer = [0; 1024];
+        while self.is_blocked(from) {
+            match stream.read(&mut buffer) {
+                Ok(count @ 1..) => received.extend_from_slice(&buffer[..count]),
+                Err(error) if is_retriable(&error) => {}
+                _ => return None,
+            }
+        }
+        Some(())
+    }
+
+    fn is_blocked(&self, from: i32) -> bool {
+        self.network_faults.fault_between(from, self.node).is_blocked && !self.is_stopping()
+    }
+
     fn wait_while_blocked(&self, from: i32) {
-        while self.network_faults.fault_between(from, self.node).is_blocked && !self.is_stopping() {
-            std::thread::sleep(POLL_INTERVAL);
+        while self.is_blocked(from) {
+            std::thread::sleep(BLOCKED_POLL_INTERVAL);
         }
     }
 
@@ -364,6 +388,18 @@ mod tests {
         network_faults.heal();
         from_one.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
         assert!(receives(&mut from_one, 7), "the blocked bytes must arrive after the cut is healed");
+    }
+
+    #[test]
+    fn a_connection_attempt_that_is_abandoned_during_a_cut_is_released() {
+        let (front, back) = (free_port(), free_port());
+        echo(back);
+        let network_faults = Arc::new(NetworkFaults::default());
+        network_faults.block_one_way(1, 2);
+        let _proxy = Proxy::start(2, front, back, network_faults);
+        let mut stream = dial(front, 1);
+        stream.shutdown(Shutdown::Write).expect("the connection is open");
+        assert!(matches!(stream.read(&mut [0; 1]), Ok(0)), "the proxy must close its side");
     }
 
     #[test]
