@@ -41,11 +41,10 @@ const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
 /// Runs the command.
 #[must_use]
 pub fn run(args: &ConsumeArgs) -> ExitCode {
-    let outcome =
-        access::from_args(&args.client).map(Brokers::new).and_then(|mut brokers| match &args.group {
-            None => consume_standalone(&mut brokers, args),
-            Some(group) => consume_in_group(&mut brokers, args, group),
-        });
+    let outcome = access::connect(&args.client).and_then(|mut brokers| match &args.group {
+        None => consume_standalone(&mut brokers, args),
+        Some(group) => consume_in_group(&mut brokers, args, group),
+    });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         // Standard output is reserved for records, so errors go to standard error even with --json.

@@ -11,7 +11,6 @@ use std::io::{self, IsTerminal as _, Read};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use chronik_net_client::brokers::Brokers;
 use chronik_net_client::producer::{FailedRecord, NumberedRecord, Producer};
 use chronik_wal_format::compress::Compression;
 use serde_json::{Value, json};
@@ -31,7 +30,7 @@ pub fn run(args: &ProduceArgs) -> ExitCode {
 }
 
 fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(access::from_args(&args.client)?);
+    let mut brokers = access::connect(&args.client)?;
     let partitions = brokers.leaders(&args.topic)?.len();
     if let Some(partition) = args.partition.filter(|partition| *partition as usize >= partitions) {
         let last = partitions.saturating_sub(1);

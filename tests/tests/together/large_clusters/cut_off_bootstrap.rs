@@ -31,6 +31,7 @@ fn commands_switch_from_a_bootstrap_node_that_is_cut_off() {
     for line in ["topic alter t --replicas 4", "topic create added --replicas 4", "topic delete deleted"] {
         run(&cluster, 2, line);
     }
+    run(&cluster, 1, "consume added --until-end");
     let topics = run(&cluster, 1, "topic list");
     assert!(topics.contains("added") && !topics.contains("deleted"), "{topics}");
     let scrub = run(&cluster, 1, "topic scrub t");
