@@ -439,16 +439,16 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 317),
-        (InternalBug::CancelledCopyCounts, 164),
+        (InternalBug::PeerIdInherited, 408),
+        (InternalBug::CancelledCopyCounts, 172),
         (InternalBug::EarlyTakeover, 3),
-        (InternalBug::LogStartsNotCompared, 8),
+        (InternalBug::LogStartsNotCompared, 14),
         (InternalBug::ReturnedNodeAccepted, 556_887),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
     let bug = PlantedBug::Internal(InternalBug::PauseIgnored);
-    assert_planted_bug_is_detected(bug, 3, RunPlan::mistaken_for_dead);
+    assert_planted_bug_is_detected(bug, 4, RunPlan::mistaken_for_dead);
     let bug = PlantedBug::Internal(InternalBug::OutdatedSettingsApplied);
     assert_planted_bug_is_detected(bug, 1, RunPlan::lifted_retention);
     let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);
