@@ -10,6 +10,9 @@ use serde::Deserialize;
 use super::Responses;
 use crate::cluster::view::{Partition, View};
 
+/// Maximum number of partitions that a node names in a condition.
+const NAMED_MAX: usize = 10;
+
 /// The part of a node's report that is needed here. An older node leaves it out.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -91,7 +94,10 @@ fn is_explained_by_moves(view: &View, condition: &Condition) -> bool {
     // A move whose replicas are all in sync, as while it only removes some, explains nothing.
     let led = view.reassigning().filter(|one| one.leader == Some(condition.node));
     let led_count = led.filter(|one| one.replicas.iter().any(|node| !one.in_sync.contains(node))).count();
-    view.reassigning().next().is_some() && condition.count <= led_count.max(condition.partitions.len())
+    // A list that is neither complete nor full has lost the names of hidden partitions.
+    let named_count = condition.partitions.len();
+    view.reassigning().next().is_some()
+        && (condition.count <= named_count || named_count >= NAMED_MAX && condition.count <= led_count)
 }
 
 /// Returns the warnings that the command does not find by itself.

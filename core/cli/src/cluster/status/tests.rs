@@ -248,7 +248,7 @@ fn a_move_does_not_excuse_an_under_replicated_partition_that_the_user_cannot_see
     use chronik_core_health::{Conditions, Kind};
 
     let mut view = three_node_view();
-    view.partitions[0].removing = vec![3];
+    (view.partitions[0].removing, view.partitions[0].in_sync) = (vec![3], vec![1, 2]);
     let moved = view.partitions[0].topic.clone();
     for (node, topics, is_ok) in [
         (1, vec![moved.as_str()], true),
