@@ -109,6 +109,8 @@ kinds! {
     RegistryProblem "registry_problem" Warning "see the page on the schema registry in the manual",
     CertificateExpiring "certificate_expiring" Warning "renew the certificate",
     Reassigning "reassigning" Warning "wait until the reassignment is complete",
+    #[doc(hidden)]
+    AddedReplicaBehind "added_replica_behind" Degraded "stop no other node until they have caught up",
 }
 
 /// One fault of a node, or one that the node observes.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use chronik_core_health::{Conditions, Kind};
+use chronik_core_metadata::snapshot::PartitionView;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{RaftGroupId, ShardId};
 
@@ -41,9 +42,21 @@ impl Shard {
         found
     }
 
-    fn is_leaderless(&self, partition: &Partition) -> bool {
+    pub(crate) fn is_leaderless(&self, partition: &Partition) -> bool {
         let after_ms = self.context.limits.timing.scaled(LEADERLESS_MS);
         partition.leaderless_since_ms.is_some_and(|since_ms| since_ms + after_ms <= self.context.now.mono_ms)
+    }
+
+    /// Returns whether a running reassignment has made this node's replica a voter, and that replica is not in sync. Only
+    /// the Raft group knows that it is no longer a learner.
+    fn is_added_voter_behind(&self, view: &PartitionView) -> bool {
+        let context = &self.context;
+        let is_voter = |peer: u64| {
+            context.driver.configuration(view.group).is_some_and(|members| members.voters.contains(&peer))
+        };
+        view.adding.iter().any(|replica| replica.node == context.node && is_voter(replica.peer.0))
+            && (view.leader.is_none() || !view.in_sync.contains(&context.node))
+            && !context.snapshot.lacks_majority(view)
     }
 
     fn add_replica_conditions(&self, conditions: &mut Conditions) {
@@ -68,6 +81,20 @@ impl Shard {
                 (&name.topic, name.index),
             );
         }
+        let elected = context
+            .partitions
+            .iter()
+            .filter(|(group, one)| self.is_leaderless(one) && context.is_elected(**group));
+        for (_, Partition { name, .. }) in elected {
+            let cause = "partitions have elected this node, and serve no client until a majority has all their records";
+            let remedy = "wait until the followers have caught up, or start the replicas that were in sync";
+            conditions.add_partition_with_remedy(
+                Kind::PartitionsOffline,
+                context.node.0,
+                (cause, remedy),
+                (&name.topic, name.index),
+            );
+        }
         let mut add = |kind, group, cause| {
             if let Some(Partition { name, .. }) = context.partitions.get(&group) {
                 conditions.add_partition(kind, context.node.0, cause, (&name.topic, name.index));
@@ -83,8 +110,19 @@ impl Shard {
                 || context.partition_view(group).is_some_and(|view| context.snapshot.lacks_majority(view));
             if context.lost_files.contains_key(&group) {
                 add(Kind::ReplicaCorrupt, group, "replicas on this node have lost files");
-            } else if self.is_leaderless(partition) && is_assigned && !is_reported_by_shard_0() {
+            } else if self.is_leaderless(partition)
+                && is_assigned
+                && !context.is_elected(group)
+                && !is_reported_by_shard_0()
+            {
                 add(Kind::PartitionsOffline, group, "replicas on this node have no leader");
+            }
+            if context.partition_view(group).is_some_and(|view| self.is_added_voter_behind(view)) {
+                add(
+                    Kind::AddedReplicaBehind,
+                    group,
+                    "replicas that are being moved to this node are voters, but not in sync",
+                );
             }
             if lacks_store && partition.depends_on_store() && partition.local_start() > partition.log_start {
                 add(

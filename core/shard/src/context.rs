@@ -239,12 +239,18 @@ impl ShardContext {
         let hint = self.leader_hint(group);
         // Of two replicas, the other cannot have a quorum without this one.
         let partition = self.partitions.get(&group).filter(|partition| partition.members.len() > 2);
-        let since_ms = partition.and_then(|partition| partition.leaderless_since_ms);
+        let since_ms =
+            partition.and_then(|partition| partition.leaderless_since_ms).filter(|_| !self.is_elected(group));
         let is_leaderless_for = |ms| {
             since_ms.is_some_and(|since_ms| since_ms + self.limits.timing.scaled(ms) <= self.now.mono_ms)
         };
         let is_offline_for_all = is_leaderless_for(ISOLATION_DETECTION_MS) && self.is_well_connected();
         (hint, hint.is_none() && is_leaderless_for(ORPHANED_AFTER_MS) && !is_offline_for_all)
+    }
+
+    /// Returns whether this replica has won an election, and has yet to commit the first entry of its term.
+    pub(super) fn is_elected(&self, group: RaftGroupId) -> bool {
+        matches!(self.driver.leadership(group), Some(Leadership::Elected { .. }))
     }
 
     /// Returns whether this node is part of a majority, none of which reaches more nodes than it does.

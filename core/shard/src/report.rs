@@ -377,7 +377,10 @@ impl Shard {
                 // A recovery keeps this replica, which is no longer one of the partition's.
                 Some(_) if self.context.is_unassigned(*group) => {}
                 Some(Leadership::Unknown { .. }) | None => totals.offline += 1,
-                Some(Leadership::Elected { .. } | Leadership::Follower { .. }) => {}
+                Some(Leadership::Elected { .. }) => {
+                    totals.offline += usize::from(self.is_leaderless(partition))
+                }
+                Some(Leadership::Follower { .. }) => {}
             }
         }
         totals

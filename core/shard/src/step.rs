@@ -445,7 +445,9 @@ impl Shard {
         }
         let is_leader = matches!(leadership, Leadership::Leader { .. });
         if let Some(partition) = self.context.partitions.get_mut(&group) {
-            let is_leaderless = matches!(leadership, Leadership::Unknown { .. });
+            // An elected replica serves no client until a majority has its whole log.
+            let is_leaderless = matches!(leadership, Leadership::Unknown { .. })
+                || matches!(leadership, Leadership::Elected { .. }) && group != RaftGroupId::METADATA;
             let since_ms = partition.leaderless_since_ms.or(Some(self.context.now.mono_ms));
             partition.leaderless_since_ms = since_ms.filter(|_| is_leaderless);
         }

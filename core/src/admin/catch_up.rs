@@ -34,7 +34,7 @@ pub(super) fn local_replicas(snapshot: &Snapshot) -> Vec<LocalReplica> {
 }
 
 /// Whether the node's replica is outside the ISR, or is still replacing a lost replica. A replica that a reassignment adds
-/// does not count. One that it removes does, because it is a voter until then.
+/// does not count: its shard reports it once it is a voter. One that it removes does, because it is a voter until then.
 fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
     let [is_joining, is_leaving] = [&partition.adding, &partition.removing]
         .map(|replicas| replicas.iter().any(|replica| replica.node == node));

@@ -186,7 +186,10 @@ fn catching_up_reason(
     let are_peers_down = state.accepting_since_ms.get().is_none_or(is_settled)
         && !conditions.iter().any(|one| one.is(Kind::PartialNetwork));
     let leaderless_count = replies.reports.iter().map(|report| report.totals.offline).sum();
-    let count = catch_up.update(&local_replicas(snapshot), leaderless_count, are_peers_down);
+    let count = match conditions.iter().find(|one| one.is(Kind::AddedReplicaBehind)) {
+        Some(added) => added.count,
+        None => catch_up.update(&local_replicas(snapshot), leaderless_count, are_peers_down),
+    };
     (count > 0).then(|| {
         format!("catching up: {count} replicas on this node are not yet in sync; `cluster health` lists them")
     })

@@ -123,7 +123,7 @@ pub(crate) fn cluster_authorized_operations(access: &Access, is_requested: bool)
 }
 
 fn is_up(snapshot: &Snapshot, node: NodeId) -> bool {
-    snapshot.brokers.contains_key(&node) && !snapshot.fenced.contains(&node)
+    snapshot.brokers.contains_key(&node) && !snapshot.is_down(node)
 }
 
 #[cfg(test)]

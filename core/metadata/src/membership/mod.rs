@@ -11,6 +11,7 @@ mod marks;
 mod reports;
 pub(crate) mod selection;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chronik_wal_format::types::{NodeId, PeerId};
@@ -34,8 +35,8 @@ pub const BLIND_TERM_INCREASE: u64 = 100_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipView {
     marks: Arc<Marks>,
-    /// Whether this node also fences nodes that the others can reach.
-    pub(crate) has_partial_network: bool,
+    /// The nodes that this one has fenced because it is cut off from them, although other nodes reach them.
+    pub(crate) reached_by_others: Arc<BTreeSet<NodeId>>,
 }
 
 impl MembershipView {
@@ -46,7 +47,7 @@ impl MembershipView {
     /// Keeps the pointer if the marks are unchanged, because a shard visits all its partitions for a new one.
     pub(crate) fn with_marks_of(&self, state: &MetadataState) -> Self {
         let marks = Marks::of(state);
-        if marks == *self.marks { self.clone() } else { Self { marks: marks.into(), ..*self } }
+        if marks == *self.marks { self.clone() } else { Self { marks: marks.into(), ..self.clone() } }
     }
 }
 
@@ -151,14 +152,18 @@ impl Snapshot {
         self.awaited_recovery(key).map(|recovery| recovery.peer).or_else(|| members.min()).unwrap_or_default()
     }
 
+    /// Returns whether a node is down for clients. One that is only cut off from this node still serves them.
+    #[must_use]
+    pub fn is_down(&self, node: NodeId) -> bool {
+        self.fenced.contains(&node) && !self.balancer.membership.reached_by_others.contains(&node)
+    }
+
     /// Returns whether too many of a partition's replicas are down or lost for it to have a leader. During a
     /// reassignment, the voters are not known exactly, and this is true only if no likely set of them has a majority.
     #[must_use]
     pub fn lacks_majority(&self, view: &PartitionView) -> bool {
         let is_gone = |replica: Replica| self.is_lost(replica) || is_replaced(replica, &view.replicas);
-        let is_down =
-            |node: NodeId| !self.balancer.membership.has_partial_network && self.fenced.contains(&node);
-        let is_up = |replica: &&Replica| !is_gone(**replica) && !is_down(replica.node);
+        let is_up = |replica: &&Replica| !is_gone(**replica) && !self.is_down(replica.node);
         if !view.is_reassigning() {
             return 2 * view.replicas.iter().filter(is_up).count() <= view.replicas.len();
         }

@@ -155,7 +155,8 @@ pub struct Snapshot {
     pub departures: Arc<RemovedNodes>,
     /// Brokers that are being drained.
     pub draining: Arc<BTreeSet<NodeId>>,
-    /// Brokers that are registered but unreachable. They are not listed to clients and get no new partitions.
+    /// Brokers that are registered but unreachable. They get no new partitions, and are listed to clients only if other
+    /// nodes reach them.
     pub fenced: Arc<BTreeSet<NodeId>>,
     /// The addresses of nodes that have no metadata yet and are requesting to join. Replies are sent to these
     /// addresses.
@@ -275,7 +276,7 @@ impl Snapshot {
     /// listener.
     #[must_use]
     pub fn endpoint(&self, node: NodeId, listener: &str) -> Option<&Endpoint> {
-        if self.fenced.contains(&node) {
+        if self.is_down(node) {
             return None;
         }
         self.brokers.get(&node)?.listeners.get(listener)
@@ -286,7 +287,7 @@ impl Snapshot {
         &'a self,
         listener: &'a str,
     ) -> impl Iterator<Item = (NodeId, &'a Endpoint, Option<&'a str>)> {
-        let live = self.brokers.iter().filter(|(node, _)| !self.fenced.contains(node));
+        let live = self.brokers.iter().filter(|(node, _)| !self.is_down(**node));
         live.filter_map(move |(node, broker)| {
             broker.listeners.get(listener).map(|endpoint| (*node, endpoint, broker.rack.as_deref()))
         })

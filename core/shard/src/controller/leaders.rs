@@ -273,9 +273,10 @@ impl ControllerHost {
         let is_self_fenced = context.health.of(context.node).is_self_fenced
             || has_left_quorum(context.node) && self.state.brokers().contains_key(&context.node);
         self.builder.set_broker_reachable(context.node, !is_self_fenced);
-        self.builder.set_partial_network(
-            context.health.of(context.node).impairment == Some(Impairment::PartialNetwork),
-        );
+        // Until the impairment is confirmed, the others may merely have yet to notice that a node has died.
+        let has_partial_network =
+            context.health.of(context.node).impairment == Some(Impairment::PartialNetwork);
+        let mut reached_by_others = BTreeSet::new();
         for node in brokers {
             if context.nodes_up.contains(&node) && !context.health.silent_nodes.contains(&node) {
                 self.leaders.down_since.remove(&node);
@@ -289,7 +290,12 @@ impl ControllerHost {
             // An isolated node cannot tell which brokers are up, so it lists all of them rather than none.
             let fenced = can_reach_controller && since_ms + FENCE_AFTER_MS <= now_ms || has_left_quorum(node);
             self.builder.set_broker_reachable(node, !fenced);
+            if has_partial_network && context.nodes_reached_by_peers.contains(&node) && !has_left_quorum(node)
+            {
+                reached_by_others.insert(node);
+            }
         }
+        self.builder.set_reached_by_others(reached_by_others);
         if due {
             self.announce_all_to(context, &nodes);
         }

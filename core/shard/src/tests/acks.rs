@@ -166,6 +166,38 @@ fn published_isr(cluster: &Cluster, node: i32, group: RaftGroupId) -> Vec<i32> {
     view.in_sync.iter().map(|node| node.0).collect()
 }
 
+/// Drops the Raft messages of one group to and from a node.
+fn cut_off_replica(cluster: &mut Cluster, node: i32, group: RaftGroupId) {
+    cluster.drop_filter = Some(Box::new(move |from, to, message| {
+        [from.0, to.0].contains(&node)
+            && matches!(message, PeerMessage::Raft { group: other, .. } if *other == group)
+    }));
+}
+
+#[test]
+fn a_partition_is_offline_while_its_new_leader_waits_for_a_follower() {
+    let (mut cluster, group, former) = Cluster::with_topic();
+    let [behind, next] = cluster.other_running_nodes(former)[..] else { panic!("two followers") };
+    cluster.kill(behind, true);
+    cluster.produce(former, group, small_batch(), Acks::All);
+    cluster.kill(former, true);
+    // Votes and heartbeats arrive, but no entries.
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
+        to.0 == behind
+            && matches!(message, PeerMessage::Raft { group: other, message, .. } if *other == group && !message.entries.is_empty())
+    }));
+    cluster.restart(behind);
+    let is_reported = |cluster: &Cluster| {
+        let totals = cluster[next].shard.totals();
+        totals.offline == 1
+            && totals.conditions.iter().any(|one| one.cause.contains("have elected this node"))
+    };
+    cluster.wait_until("the partition counts as offline", is_reported);
+    cluster.drop_filter = None;
+    assert_eq!(cluster.wait_for_leader(group), next);
+    assert_eq!(cluster[next].shard.totals().offline, 0);
+}
+
 #[test]
 fn a_follower_that_is_behind_stays_out_of_sync_under_a_new_leader() {
     for restarts_all in [false, true] {
@@ -173,10 +205,7 @@ fn a_follower_that_is_behind_stays_out_of_sync_under_a_new_leader() {
         let [behind, next] = cluster.other_running_nodes(leader)[..] else { panic!("two followers") };
         cluster.kill(behind, true);
         (0..5).for_each(|_| drop(cluster.produce(leader, group, small_batch(), Acks::All)));
-        cluster.drop_filter = Some(Box::new(move |from, to, message| {
-            [from.0, to.0].contains(&behind)
-                && matches!(message, PeerMessage::Raft { group: other, .. } if *other == group)
-        }));
+        cut_off_replica(&mut cluster, behind, group);
         cluster.restart(behind);
         cluster.advance(200);
         if restarts_all {
@@ -221,10 +250,7 @@ fn a_follower_that_was_unreachable_returns_to_the_isr_only_once_it_has_caught_up
     let behind = cluster.other_running_nodes(leader)[0];
     cluster.produce(leader, group, small_batch(), Acks::All);
     cluster.advance(200);
-    cluster.drop_filter = Some(Box::new(move |from, to, message| {
-        [from.0, to.0].contains(&behind)
-            && matches!(message, PeerMessage::Raft { group: other, .. } if *other == group)
-    }));
+    cut_off_replica(&mut cluster, behind, group);
     cluster[leader].handle(Event::NodeDown { node: NodeId(behind), refused: false });
     cluster.produce(leader, group, small_batch(), Acks::All);
     cluster.wait_until("the follower leaves the ISR", |cluster| {
@@ -244,10 +270,7 @@ fn a_follower_that_was_unreachable_returns_to_the_isr_only_once_it_has_caught_up
 fn the_isr_that_a_deposed_leader_announces_is_not_inherited() {
     let (mut cluster, group, deposed) = Cluster::with_topic();
     let others = cluster.other_running_nodes(deposed);
-    cluster.drop_filter = Some(Box::new(move |from, to, message| match message {
-        PeerMessage::Raft { group: other, .. } => *other == group && [from.0, to.0].contains(&deposed),
-        _ => false,
-    }));
+    cut_off_replica(&mut cluster, deposed, group);
     cluster.isolate(deposed);
     let successor = |cluster: &Cluster| cluster.current_leader(group).filter(|leader| *leader != deposed);
     cluster.wait_until("a successor is elected", |cluster| successor(cluster).is_some());

@@ -56,7 +56,7 @@ pub fn describe_cluster(
             .with_cluster_authorized_operations(AUTHORIZED_OPERATIONS_OMITTED);
     }
     let listed = snapshot.brokers.iter().filter_map(|(node, broker)| {
-        let is_fenced = snapshot.fenced.contains(node);
+        let is_fenced = snapshot.is_down(*node);
         let endpoint =
             broker.listeners.get(listener).filter(|_| !is_fenced || request.include_fenced_brokers)?;
         let mut row = DescribeClusterBroker::default()

@@ -4,6 +4,7 @@
 mod cut_off_bootstrap;
 mod deletions;
 mod departures;
+mod false_health;
 mod given_up;
 mod late_mounts;
 mod recovered_transactions;

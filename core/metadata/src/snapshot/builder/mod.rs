@@ -323,11 +323,13 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Records whether this node is cut off from nodes that others can reach. Internal.
+    /// Records the nodes from which this one is cut off, and which others can reach. Internal.
     #[doc(hidden)]
-    pub fn set_partial_network(&mut self, is_partial: bool) {
-        let known = &mut self.next_snapshot.balancer.membership.has_partial_network;
-        self.dirty |= std::mem::replace(known, is_partial) != is_partial;
+    pub fn set_reached_by_others(&mut self, nodes: BTreeSet<NodeId>) {
+        let known = &mut self.next_snapshot.balancer.membership.reached_by_others;
+        if **known != nodes {
+            (*known, self.dirty) = (Arc::new(nodes), true);
+        }
     }
 
     fn view_mut(&mut self, topic: &Uuid, partition_index: i32) -> Option<&mut PartitionView> {

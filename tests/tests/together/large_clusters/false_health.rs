@@ -1,0 +1,52 @@
+//! A node reports a partition as online, and itself as ready, exactly when clients can rely on that.
+
+use super::*;
+
+#[test]
+fn a_node_names_a_leader_that_only_the_others_reach_and_still_counts_dead_nodes() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("partial-network", Options::five_nodes().with_proxies());
+    cluster.create_on_nodes("t", &[&[4], &[5]], &[]);
+    cluster.network_faults().block_between(3, 4);
+    let leaders = |cluster: &Cluster| {
+        cluster
+            .view(3)
+            .map(|view| Vec::from_iter(view.topics["t"].values().map(|partition| partition.leader)))
+    };
+    let reports = |cluster: &Cluster, condition: &str| {
+        cluster.health(3).is_some_and(|health| health.body["conditions"].to_string().contains(condition))
+    };
+    cluster.wait("node 3 has noticed the cut, and names both leaders", FORMATION_TIMEOUT, |cluster| {
+        reports(cluster, "partial_network")
+            && !reports(cluster, "partitions_offline")
+            && leaders(cluster) == Some(vec![4, 5])
+    });
+    cluster.kill(5);
+    cluster.wait("the partition of the dead node is offline", FORMATION_TIMEOUT, |cluster| {
+        reports(cluster, "partitions_offline") && leaders(cluster) == Some(vec![4, -1])
+    });
+    cluster.kill(4);
+    cluster.wait("both are offline", FORMATION_TIMEOUT, |cluster| leaders(cluster) == Some(vec![-1, -1]));
+}
+
+#[test]
+fn a_restarted_node_is_unready_while_a_voter_that_a_move_has_added_is_behind() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("added-voter", Options::five_nodes().with_proxies());
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
+    // The move cannot end while node 5 is down.
+    cluster.kill(5);
+    cluster.reassign("t", &[1, 2, 3, 4, 5]);
+    cluster.wait("node 4 is a voter", FORMATION_TIMEOUT, |cluster| {
+        cluster.view(1).is_some_and(|view| view.topics["t"][&0].isr.contains(&4))
+    });
+    cluster.fill("t", 0, 1, 10);
+    cluster.stop(4);
+    cluster.fill("t", 0, 20, 500_000);
+    (1..=3).for_each(|node| cluster.network_faults().delay_between(node, 4, Duration::from_millis(100)));
+    cluster.spawn(4);
+    cluster.wait("node 4 is ready", FORMATION_TIMEOUT, |cluster| {
+        cluster.health(4).is_some_and(|health| health.is_healthy)
+    });
+    assert!(cluster.view(4).unwrap().topics["t"][&0].isr.contains(&4), "{}", cluster.describe());
+}
