@@ -196,6 +196,8 @@ struct State {
     logged_rejections: BTreeMap<(i32, Direction, RejectionCode), LoggedRejection>,
     /// When a node of another cluster, whose id is not registered in this one, last tried to connect.
     other_cluster_seen_ms: Option<u64>,
+    /// Whether a node of this cluster has been refused because `members` does not list it.
+    has_refused_unknown_node: bool,
 }
 
 /// When a refusal first occurred, and whether it has been logged.
@@ -240,6 +242,7 @@ impl Registry {
             claims: Claims::default(),
             logged_rejections: BTreeMap::new(),
             other_cluster_seen_ms: None,
+            has_refused_unknown_node: false,
         };
         Arc::new(Self { state: Mutex::new(state), security })
     }
@@ -309,6 +312,13 @@ impl Registry {
         seen_ms.is_some_and(|seen_ms| now_ms < seen_ms + OTHER_CLUSTER_GONE_AFTER_MS)
     }
 
+    /// Returns whether a node of this cluster that is not a known member has been refused since the last call. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_unknown_node_refusal(&self) -> bool {
+        std::mem::take(&mut self.lock().has_refused_unknown_node)
+    }
+
     /// Returns this node's handshake, as the listening side sends it.
     #[must_use]
     pub fn local_handshake(&self) -> HandshakeMessage {
@@ -345,8 +355,11 @@ impl Registry {
         dialled: Option<i32>,
         theirs: &HandshakeMessage,
     ) -> Result<u16, Rejection> {
-        let state = self.lock();
-        let version = validate_handshake(&state.local_handshake, &state.members, dialled, theirs)?;
+        let mut state = self.lock();
+        let result = validate_handshake(&state.local_handshake, &state.members, dialled, theirs);
+        state.has_refused_unknown_node |=
+            result.as_ref().is_err_and(|one| one.code == RejectionCode::Stranger);
+        let version = result?;
         // This holds even if the local metadata is outdated, because a directory's starts only go forward.
         if let Some(start) = state.starts.get(&theirs.directory).filter(|_| version >= RECOVERY_FROM) {
             start.check_handshake(theirs.node, theirs.incarnation)?;
@@ -454,6 +467,18 @@ mod tests {
 
     fn admit(claims: &mut Claims, shard: u16, theirs: &HandshakeMessage, now_ms: u64) -> ClaimOutcome {
         claims.admit(Direction::In, shard, theirs, now_ms, 500)
+    }
+
+    #[test]
+    fn the_refusal_of_an_unknown_node_is_reported_once() {
+        let registry = open_registry();
+        let added = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX), ..handshake(6, 60, 2) };
+        registry.set_members(Members::default());
+        assert!(registry.verify_handshake(None, &added).is_err());
+        assert!(registry.take_unknown_node_refusal());
+        registry.set_members(Members { is_outdated: true, ..Members::default() });
+        assert!(registry.verify_handshake(None, &added).is_ok());
+        assert!(!registry.take_unknown_node_refusal());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //!
 //! A node that was cut off may have missed the registration of the active controller's directory. If it refused that
 //! directory, it would never receive the registration. It cannot tell a later directory from an earlier one, so it
-//! accepts both while it has no controller, as it does after a restart.
+//! accepts both while it has no controller, as it does after a restart. The same holds for a node that was added meanwhile.
 //!
 //! Invariant: only connections depend on this. A directory is kept from acting as another one's replica by its peer ids.
 
@@ -14,11 +14,17 @@ use uuid::Uuid;
 
 use crate::metadata::snapshot::Snapshot;
 
+/// Interval between polls of the registry for refusals of unknown nodes. A poll takes its mutex.
+const POLL_EVERY_MS: u64 = 500;
+
 /// Whether the handshakes compare a peer's data directory with the registered one.
 #[derive(Debug, Default)]
 pub(super) struct DirectoryCheck {
     /// The nodes that run on another directory, each with the one that was registered when it was refused.
     mismatches: BTreeMap<NodeId, Option<Uuid>>,
+    /// Whether an unknown node has been refused since there was last a known controller.
+    has_refused_unknown_node: bool,
+    next_poll_ms: u64,
     is_suspended: bool,
 }
 
@@ -47,9 +53,19 @@ impl DirectoryCheck {
         self.mismatches.retain(|node, directory| registered_directory(snapshot, *node) == *directory);
     }
 
+    /// Records whether an unknown node has been refused. This node does not dial it, so no connection's event says so.
+    pub(super) fn poll_unknown_nodes(&mut self, now_ms: u64, take_refusal: impl FnOnce() -> bool) {
+        if now_ms >= self.next_poll_ms {
+            self.next_poll_ms = now_ms + POLL_EVERY_MS;
+            self.has_refused_unknown_node |= take_refusal();
+        }
+    }
+
     /// Suspends or resumes the check, and returns whether that is a change.
     pub(super) fn update(&mut self, has_known_controller: impl FnOnce() -> bool) -> bool {
-        let is_suspended = !self.mismatches.is_empty() && !has_known_controller();
+        let has_refused = self.has_refused_unknown_node || !self.mismatches.is_empty();
+        let is_suspended = has_refused && !has_known_controller();
+        self.has_refused_unknown_node &= is_suspended;
         std::mem::replace(&mut self.is_suspended, is_suspended) != is_suspended
     }
 }
@@ -85,6 +101,17 @@ mod tests {
             check.on_metadata(&metadata);
         }
         assert!(check.update(|| false) && !check.is_suspended());
+    }
+
+    #[test]
+    fn a_node_that_has_missed_new_nodes_accepts_them_until_it_knows_the_controller() {
+        let mut check = DirectoryCheck::default();
+        check.poll_unknown_nodes(0, || true);
+        assert!(check.update(|| false) && check.is_suspended());
+        check.poll_unknown_nodes(POLL_EVERY_MS, || false);
+        assert!(!check.update(|| false), "the new nodes are accepted, so they cause no more refusals");
+        assert!(check.update(|| true) && !check.is_suspended());
+        assert!(!check.update(|| false), "the refusal does not outlast a controller");
     }
 
     #[test]

@@ -504,12 +504,13 @@ impl Peers {
 
     /// Suspends or resumes the check of the peers' directories. Called before each step, because no event reports the
     /// loss of the active controller.
-    pub(crate) fn update_directory_check(&self) {
+    pub(crate) fn update_directory_check(&self, now_ms: u64) {
+        let Some(network) = self.network.as_ref().filter(|_| self.shard == ShardId(0)) else { return };
         let has_known_controller =
             || self.own_shard.borrow().upgrade().is_none_or(|shard| shard.borrow().has_known_controller());
         let mut check = self.directory_check.borrow_mut();
+        check.poll_unknown_nodes(now_ms, || network.registry.take_unknown_node_refusal());
         if check.update(has_known_controller)
-            && let Some(network) = &self.network
             && let Some(snapshot) = &*self.applied_snapshot.borrow()
         {
             network.set_members(snapshot, &check);
