@@ -66,7 +66,8 @@ pub fn offset_ranges_with_timeout(
     Ok(ends.iter().map(to_range).collect())
 }
 
-/// Resolves `position` to an offset in each partition, clamped to the partition's range.
+/// Resolves `position` to an offset in each partition, clamped to the partition's range. Fails if a partition cannot be
+/// searched by time.
 pub fn resolve(
     brokers: &mut Brokers,
     topic: &str,
@@ -76,7 +77,15 @@ pub fn resolve(
     let offsets_for_time = match position {
         OffsetSpec::Time(time) => {
             let partitions: Vec<i32> = ranges.keys().copied().collect();
-            query_leaders(brokers, topic, &partitions, time, TIMEOUT)?
+            let offsets = query_leaders(brokers, topic, &partitions, time, TIMEOUT)?;
+            // Falling back to the end offset would skip the partition's records.
+            if let Some(index) = partitions.iter().find(|index| !offsets.contains_key(index)) {
+                return Err(Error::NotInTime(format!(
+                    "{topic}-{index} cannot be searched by time: its leader is unreachable, or cannot read a segment or \
+                     the object store"
+                )));
+            }
+            offsets
         }
         _ => BTreeMap::new(),
     };

@@ -369,7 +369,10 @@ impl ClusterAdmin {
     /// During a recovery, a view has only some of a partition's replicas.
     fn reassign_in_batches(&mut self, moves: &[Move], planned_on: Option<&View>) -> Result<usize, Failure> {
         let mut done = 0;
-        for batch in moves.chunks(REASSIGNMENT_BATCH_SIZE) {
+        for (batch_index, batch) in moves.chunks(REASSIGNMENT_BATCH_SIZE).enumerate() {
+            if batch_index > 0 {
+                check_no_target_is_drained(&self.read_view()?, batch)?;
+            }
             let batch = self.start_reassignments(batch, planned_on)?;
             let (mut printed_count, mut pending) = (usize::MAX, batch.clone());
             while !batch.is_empty() {
@@ -561,6 +564,19 @@ fn check_node_exists(view: &View, node: i32) -> Result<(), Failure> {
         false => Err(Failure::Refused(format!(
             "there is no node {node}; the nodes are {:?}",
             view.nodes.keys().collect::<Vec<_>>()
+        ))),
+    }
+}
+
+/// Fails if a node has been drained since the moves were planned. A move to it would return it to service.
+fn check_no_target_is_drained(view: &View, moves: &[Move]) -> Result<(), Failure> {
+    let targets = BTreeSet::from_iter(moves.iter().flat_map(|one| one.replicas.iter().copied()));
+    let is_drained =
+        |node: &i32| view.nodes.get(node).is_some_and(|known| known.is_draining) && !view.is_target(*node);
+    match targets.into_iter().find(is_drained) {
+        None => Ok(()),
+        Some(node) => Err(Failure::Refused(format!(
+            "node {node} was drained after the remaining moves were planned: run the command again to continue"
         ))),
     }
 }

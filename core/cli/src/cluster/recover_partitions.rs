@@ -30,6 +30,9 @@ const REQUEST_TIMEOUT_MS: i32 = 20_000;
 /// Time for which a request is repeated while the cluster has no active controller.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 
+/// Time that a partition which needs no recovery has to elect a leader, before the command fails.
+const ELECTION_TIME: Duration = Duration::from_secs(5);
+
 /// What else the loss of records means for an internal topic.
 const INTERNAL_TOPICS: [(&str, &str); 4] = [
     ("__consumer_offsets", "groups may resume from earlier offsets, or from where auto.offset.reset says"),
@@ -138,8 +141,12 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
         error =
             wait_for_leaders(&mut client, &run.results, deadline).err().map(|failure| failure.to_string());
     }
-    let leaderless =
+    let mut leaderless =
         if run.results.is_empty() { leaderless_partitions(args, &mut client, &access)? } else { Vec::new() };
+    let election_deadline = Deadline::after(timeout.min(ELECTION_TIME));
+    while !leaderless.is_empty() && !args.dry_run && election_deadline.wait_for_next_poll() {
+        leaderless = leaderless_partitions(args, &mut client, &access)?;
+    }
     Ok(outcome(args, (&run.results, &unconfirmed), &leaderless, error))
 }
 
@@ -412,9 +419,11 @@ fn outcome(
              that has recovered one logs \"recovered a partition\"; for those that stay offline, run the command again"
         ),
         (Some(error), _) => format!("the recovery of {counts} has begun, but is not complete: {error}"),
-        _ if !leaderless.is_empty() => {
-            "nothing to recover: every selected partition has enough replicas that are up".to_owned()
-        }
+        _ if !leaderless.is_empty() => format!(
+            "nothing was recovered: {} partition(s) have no leader, although enough of their replicas counted as up; if \
+             a node has just failed, run the command again",
+            leaderless.len()
+        ),
         _ if results.is_empty() => {
             "nothing to recover: every selected partition has a leader, or can elect one".to_owned()
         }
@@ -431,7 +440,7 @@ fn outcome(
         }
     };
     _ = writeln!(text, "{summary}");
-    let is_done = blocked.is_empty() && (args.accept_loss || results.is_empty());
+    let is_done = blocked.is_empty() && leaderless.is_empty() && (args.accept_loss || results.is_empty());
     let is_ok = error.is_none() && (args.dry_run || is_done);
     let mut json = json!({
         "dry_run": !args.accept_loss,
@@ -479,6 +488,23 @@ mod tests {
                 assert_eq!(json["warnings"].to_string().contains(part), is_expected, "{json}");
             }
             assert_eq!(json["partitions"][0]["older_nodes"], json!(older_nodes));
+        }
+    }
+
+    #[test]
+    fn only_a_dry_run_succeeds_while_a_partition_has_no_leader() {
+        for (dry_run, accept_loss) in [(true, false), (false, false), (false, true)] {
+            let args = RecoverPartitionsArgs {
+                topic: vec!["t".to_owned()],
+                partition: Vec::new(),
+                dead_nodes: Vec::new(),
+                dry_run,
+                accept_loss,
+                discard_objects: false,
+                use_survivor: false,
+            };
+            assert!(outcome(&args, (&[], &[]), &[], None).is_ok);
+            assert_eq!(outcome(&args, (&[], &[]), &["t-0".to_owned()], None).is_ok, dry_run);
         }
     }
 

@@ -126,7 +126,11 @@ fn consume_in_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> R
     if is_member {
         let committed = brokers.leaders(&args.topic).and_then(|_| member.commit(brokers, &written_positions));
         member.leave(brokers);
-        committed?;
+        if !committed? {
+            print_progress(
+                "the last offsets were not committed, because the group is rebalancing; their records will be read again",
+            );
+        }
     }
     outcome.and_then(|_| printer.finish())
 }

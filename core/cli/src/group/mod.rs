@@ -73,7 +73,7 @@ fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
     if groups.is_empty() && node_errors.is_empty() && offline_count == 0 {
         print_progress("there is no group yet; consumers create them");
     }
-    Ok(Outcome { is_ok: node_errors.is_empty(), ..format_list(&groups) })
+    Ok(Outcome { is_ok: node_errors.is_empty() && offline_count == 0, ..format_list(&groups) })
 }
 
 fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {

@@ -1,6 +1,7 @@
 //! Five nodes, of which none has every partition: no acknowledged record is lost when nodes return without their
 //! disks, when replicas are repaired, or when an operator changes a move that is running.
 
+mod commands;
 mod cut_off_bootstrap;
 mod deletions;
 mod departures;

@@ -74,10 +74,11 @@ impl NodeLoad {
         self.racks.get(&node)?.as_deref()
     }
 
-    /// Whether the replica on `from` may move to `to`: no other replica is on that node or in its rack.
+    /// Whether the replica on `from` may move to `to`: no other replica is on that node, and the replica stays in its rack
+    /// or goes to one without a replica.
     fn can_move_replica(&self, replicas: &[i32], from: i32, to: i32) -> bool {
         let same_rack = |node: &i32| self.rack(*node).is_some() && self.rack(*node) == self.rack(to);
-        !replicas.contains(&to) && !replicas.iter().filter(|node| **node != from).any(same_rack)
+        !replicas.contains(&to) && (same_rack(&from) || !replicas.iter().any(same_rack))
     }
 
     /// Returns the best node for a new replica of a partition whose other replicas are on `others`. Prefers a

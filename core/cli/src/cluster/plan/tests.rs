@@ -112,6 +112,17 @@ fn a_fresh_node_gets_its_share_of_replicas_and_leaders() {
 }
 
 #[test]
+fn a_fresh_node_gets_its_share_with_fewer_racks_than_replicas() {
+    let partitions = [[1, 2, 3].as_slice(); 12];
+    for (racks, expected) in [(["a"; 4], [9; 4]), (["a", "a", "b", "a"], [8, 8, 12, 8])] {
+        let view = view_of(&racks.map(Some), &partitions);
+        let view_after = apply_moves(&view, &rebalance(&view));
+        assert_eq!([1, 2, 3, 4].map(|node| view_after.leader_and_replica_counts(node).1), expected);
+        assert_eq!(rebalance(&view_after), []);
+    }
+}
+
+#[test]
 fn moves_in_progress_count_as_done() {
     let mut view = view_of(&[None; 2], &[&[1, 2], &[1]]);
     view.partitions[0].adding = vec![2];

@@ -1,0 +1,42 @@
+//! Commands fail instead of skipping records or undoing a drain.
+
+use chronik_tests::process::Process;
+
+use super::*;
+
+#[test]
+fn a_failed_search_by_time_does_not_reset_a_group_to_the_end() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("failed-time-search");
+    cluster.allow_in_log("segment");
+    fill_segments(&mut cluster, &[2]);
+    cluster.stop(2);
+    corrupt_oldest_segment(&cluster, 2);
+    cluster.restart(2);
+    let (code, output) = cluster.try_command("group reset readers --topic t --to 1h");
+    assert!(code == Some(1) && output.contains("t-0 cannot be searched by time"), "{output}");
+}
+
+#[test]
+fn an_earlier_plan_moves_no_replica_to_a_node_that_was_drained_meanwhile() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("outdated-plan");
+    // The first batch of 50 moves cannot end while node 2 is down. The second has moves to node 5.
+    cluster.create_on_nodes("first", &[&[1, 2]], &[]);
+    cluster.create_on_nodes("t", &[[1].as_slice(); 55], &[]);
+    cluster.kill(2);
+    cluster.wait("node 2 is fenced", FORMATION_TIMEOUT, |cluster| {
+        cluster.view(1).is_some_and(|view| view.brokers.len() == 4)
+    });
+    let log = cluster.directory().join("drain.log");
+    let mut drain = Command::new(server_binary());
+    drain.args(["cluster", "drain", "1", "-b", &cluster.address(1)]);
+    let _drain = Process::start("drain", &mut drain, &log).unwrap();
+    let has_printed = |text: &str| fs::read_to_string(&log).unwrap().contains(text);
+    cluster.wait("one move of the first batch is left", FORMATION_TIMEOUT, |_| has_printed("49 of 56"));
+    cluster.run_command("cluster drain 5");
+    cluster.restart(2);
+    cluster.wait("the first drain stops", FORMATION_TIMEOUT, |_| has_printed("node 5 was drained"));
+    cluster.run_command("cluster drain 1");
+    assert!(cluster.view(3).unwrap().topics["t"].values().all(|partition| !partition.replicas.contains(&5)));
+}
