@@ -164,6 +164,12 @@ impl Shard {
                     group,
                     "partitions led by this node reject records, because their quorum needs a hung disk",
                 );
+            } else if context.needs_lagging_follower(partition) {
+                add(
+                    Kind::PartitionsOffline,
+                    group,
+                    "partitions led by this node reject records until a follower that their quorum needs has caught up",
+                );
             }
             let Some(view) = context.partition_view(group).filter(|view| view.replicas.len() > 1) else {
                 continue;

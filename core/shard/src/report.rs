@@ -181,7 +181,7 @@ pub struct Totals {
     pub partitions: usize,
     /// Partitions that this shard leads.
     pub leaders: usize,
-    /// Partitions on this shard that have no leader or are corrupt.
+    /// Partitions on this shard that have no leader, are corrupt, or can commit nothing until a follower has caught up.
     pub offline: usize,
     /// Partitions led by this shard whose ISR is smaller than their replica count.
     pub under_replicated: usize,
@@ -365,6 +365,7 @@ impl Shard {
             match self.context.driver.leadership(*group) {
                 Some(Leadership::Leader { .. }) => {
                     totals.leaders += 1;
+                    totals.offline += usize::from(self.context.needs_lagging_follower(partition));
                     totals.open_in_partitions += partition.producers.open_transaction_count();
                     totals.moving += usize::from(self.is_reassigning(partition));
                     let in_sync = self.isr_of(partition);

@@ -280,10 +280,11 @@ impl Shard {
         if self.health.disk.is_long_stalled() {
             self.clients.fail_produces_if_disk_hung(&mut self.context);
         }
-        self.clients.fail_waiters_on_hung_followers(&mut self.context);
+        self.clients.fail_waiters_of_stalled_quorums(&mut self.context);
         let is_starting = self.controller.as_ref().is_some_and(|host| host.is_starting(self.context.node));
         self.health.check(&mut self.context, is_starting);
         self.advance_lost_files();
+        self.report_resignations();
         self.storage.announce_corruption(&mut self.context);
         self.continue_recovered_replicas();
         self.replication.compare_log_starts(&mut self.context);

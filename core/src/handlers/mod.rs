@@ -84,10 +84,7 @@ impl PartitionRow {
         unreachable_nodes: &BTreeSet<NodeId>,
     ) -> Self {
         let reachable = |node: NodeId| snapshot.endpoint(node, listener).is_some();
-        // A leader that has lost its quorum announces nothing, and no successor can be elected.
-        let leader = view
-            .leader
-            .filter(|leader| !unreachable_nodes.contains(&leader.node) && !snapshot.lacks_majority(view));
+        let leader = snapshot.acting_leader(view).filter(|leader| !unreachable_nodes.contains(&leader.node));
         let error_code = match leader {
             Some(leader) if reachable(leader.node) => NONE,
             Some(leader) if version >= 6 && is_up(snapshot, leader.node) => {

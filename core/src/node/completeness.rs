@@ -69,6 +69,33 @@ pub(super) fn check_shard_count(
     Err(IdentityError::Io { what: "use", path: identity_path(data_dir), source: io::Error::other(reason) })
 }
 
+/// Returns whether a checkpoint refers to records in a replica's partition files.
+pub(super) fn has_checkpointed_files(group: &RecoveredGroup) -> bool {
+    group
+        .flushed
+        .zip(group.state.as_ref())
+        .is_some_and(|(flushed, state)| flushed.index > state.log_start.index)
+}
+
+/// Rejects a `data` without any partition directory although it has had some, as when its disk is not mounted. The node
+/// would otherwise write new records to the disk under the mount point.
+pub(super) fn check_partitions_are_mounted(
+    disk: &dyn Disk,
+    store: &FileStore,
+    wals: &[Recovered],
+) -> Result<(), IdentityError> {
+    let is_empty = match disk.list_dir(&store.data_dir) {
+        Ok(entries) => entries.iter().all(|entry| !entry.is_dir || !entry.name.contains('-')),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    if !is_empty || !wals.iter().flat_map(|wal| wal.groups.values()).any(has_checkpointed_files) {
+        return Ok(());
+    }
+    let reason = "it has no partitions, although this node has stored some in it. Mount its disk, or put the files back. If \
+                  they are lost, run `chronik-server log repair`, or replace this node if its partitions have other replicas";
+    Err(IdentityError::Io { what: "use", path: store.data_dir.clone(), source: io::Error::other(reason) })
+}
+
 /// Marks the WALs that are incomplete, as far as that shows without the cluster metadata.
 pub(super) fn check_wals(
     disk: &dyn Disk,

@@ -147,6 +147,7 @@ fn recover_and_verify(
         completeness::check_wals(disk, &store, identity, &mut wals)?;
     }
     require_complete(&wals)?;
+    completeness::check_partitions_are_mounted(disk, &store, &wals)?;
     let log = MetadataLog::open(disk, &params[0], &mut wals[0])?;
     check_identity(identity, &log, &wals)?;
     let mut builder = SnapshotBuilder::new(setup.node, identity.shards, setup.configs.clone());
@@ -315,10 +316,9 @@ fn clean_up(
     }
     // If a checkpoint refers to a directory, another topic id in it is corruption, and not a deleted topic's.
     let has_checkpoint = |partition: &&PartitionIdentity| {
-        let recovered_group = wals.iter().find_map(|wal| wal.groups.get(&partition.group));
-        recovered_group.and_then(|recovered_group| {
-            Some(recovered_group.flushed?.index > recovered_group.state.as_ref()?.log_start.index)
-        }) == Some(true)
+        wals.iter()
+            .find_map(|wal| wal.groups.get(&partition.group))
+            .is_some_and(completeness::has_checkpointed_files)
     };
     let checkpointed_directories =
         local_partitions.iter().filter(has_checkpoint).map(PartitionIdentity::directory_name).collect();

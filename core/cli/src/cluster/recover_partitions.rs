@@ -141,11 +141,17 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
         error =
             wait_for_leaders(&mut client, &run.results, deadline).err().map(|failure| failure.to_string());
     }
-    let mut leaderless =
-        if run.results.is_empty() { leaderless_partitions(args, &mut client, &access)? } else { Vec::new() };
-    let election_deadline = Deadline::after(timeout.min(ELECTION_TIME));
-    while !leaderless.is_empty() && !args.dry_run && election_deadline.wait_for_next_poll() {
-        leaderless = leaderless_partitions(args, &mut client, &access)?;
+    let reported = BTreeSet::from_iter(run.results.iter().map(name));
+    let (mut leaderless, election_deadline) = (Vec::new(), Deadline::after(timeout.min(ELECTION_TIME)));
+    while error.is_none() {
+        match leaderless_partitions(args, &mut client, &access) {
+            Ok(names) => leaderless = names.into_iter().filter(|name| !reported.contains(name)).collect(),
+            Err(failure) if !args.accept_loss || reported.is_empty() => return Err(failure),
+            Err(failure) => error = Some(failure.to_string()),
+        }
+        if leaderless.is_empty() || args.dry_run || !election_deadline.wait_for_next_poll() {
+            break;
+        }
     }
     Ok(outcome(args, (&run.results, &unconfirmed), &leaderless, error))
 }
@@ -398,7 +404,7 @@ fn outcome(
     warnings.extend(leaderless.first().map(|first| {
         format!(
             "{} partition(s) have no leader, including {first}. If this lasts, their replicas may be unable to reach each \
-             other: `cluster health` names the cause",
+             other, or be far behind: `cluster health` names the cause",
             leaderless.len()
         )
     }));
@@ -419,9 +425,9 @@ fn outcome(
              that has recovered one logs \"recovered a partition\"; for those that stay offline, run the command again"
         ),
         (Some(error), _) => format!("the recovery of {counts} has begun, but is not complete: {error}"),
-        _ if !leaderless.is_empty() => format!(
-            "nothing was recovered: {} partition(s) have no leader, although enough of their replicas counted as up; if \
-             a node has just failed, run the command again",
+        _ if !leaderless.is_empty() && (args.accept_loss || results.is_empty()) => format!(
+            "recovered {recovered_count} partition(s), but {} more have no leader, although enough of their replicas \
+             counted as up; if a node has just failed, run the command again",
             leaderless.len()
         ),
         _ if results.is_empty() => {

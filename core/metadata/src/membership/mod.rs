@@ -11,17 +11,17 @@ mod marks;
 mod reports;
 pub(crate) mod selection;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use chronik_wal_format::types::{NodeId, PeerId};
+use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId};
 
 use self::marks::Marks;
 pub use self::marks::{Recovery, is_mark};
 pub use self::reports::{ReplicaMessage, ReplicaReport, ReplicaReports, ReplicaStatus};
 use crate::balancer::PartitionKey;
 use crate::command::Replica;
-use crate::snapshot::{PartitionView, Snapshot};
+use crate::snapshot::{Leader, PartitionView, Snapshot};
 use crate::state::MetadataState;
 
 /// Distance between a recovery's term and the highest known one. The lost replicas may have held elections that no
@@ -37,6 +37,8 @@ pub(crate) struct MembershipView {
     marks: Arc<Marks>,
     /// The nodes that this one has fenced because it is cut off from them, although other nodes reach them.
     pub(crate) reached_by_others: Arc<BTreeSet<NodeId>>,
+    /// The last known leaders that have said that they no longer lead.
+    pub(crate) resigned_leaders: Arc<BTreeMap<RaftGroupId, Leader>>,
 }
 
 impl MembershipView {
@@ -150,6 +152,13 @@ impl Snapshot {
     pub fn oldest_peer(&self, key: PartitionKey, view: &PartitionView) -> PeerId {
         let members = view.replicas.iter().chain(&*view.base).map(|replica| replica.peer);
         self.awaited_recovery(key).map(|recovery| recovery.peer).or_else(|| members.min()).unwrap_or_default()
+    }
+
+    /// Returns a partition's last known leader, unless that has resigned or has lost its majority.
+    #[must_use]
+    pub fn acting_leader(&self, view: &PartitionView) -> Option<Leader> {
+        let resigned = self.balancer.membership.resigned_leaders.get(&view.group);
+        view.leader.filter(|leader| resigned != Some(leader) && !self.lacks_majority(view))
     }
 
     /// Returns whether a node is down for clients. One that is only cut off from this node still serves them.

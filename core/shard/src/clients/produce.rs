@@ -148,7 +148,7 @@ impl ClientRequests {
                 self.stalled.pop_front();
                 continue;
             };
-            if let Some(outcome) = context.rejection_for_hung_disk(item.group) {
+            if let Some(outcome) = context.rejection_for_stalled_quorum(item.group) {
                 context.expect_sequence_gaps(item.group);
                 self.complete_item(context, slice, index, outcome);
                 continue;

@@ -10,18 +10,20 @@
 //! reports its leader only to its own node. Events for topics that are not in the local metadata yet are
 //! kept, up to a limit, until the topic appears.
 //!
-//! Shard 0 only. Invariants: an event from an older term changes nothing; the absence of a leader is never
-//! announced.
+//! Shard 0 only. Invariants: an event from an older term changes nothing; a leader is never forgotten, although it may
+//! resign (`resignations.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::snapshot::SnapshotBuilder;
 use chronik_core_metadata::state::Change;
+use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{NodeId, RaftGroupId, Term};
 use uuid::Uuid;
 
 use super::ControllerHost;
+use super::resignations::{self, is_resignation};
 use crate::context::ShardContext;
 use crate::fitness::Impairment;
 use crate::message::{LeaderEvent, PeerMessage, PeerOut};
@@ -43,6 +45,8 @@ const FENCE_AFTER_MS: u64 = 3_000;
 pub struct KnownLeaders {
     /// The partitions that this node leads, as last announced.
     led_partitions: BTreeMap<(Uuid, i32), LeaderEvent>,
+    /// This node's resignations, each until its replica has a leader.
+    resignations: BTreeMap<(Uuid, i32), LeaderEvent>,
     /// Changes to announce at the end of the step.
     changes: Vec<LeaderEvent>,
     /// Events of partitions that are not known yet.
@@ -79,6 +83,9 @@ impl KnownLeaders {
 
     /// Applies an event, or keeps it until its partition is known.
     fn apply_event(&mut self, event: LeaderEvent, builder: &mut SnapshotBuilder) {
+        if is_resignation(&event) {
+            return resignations::apply(&event, builder);
+        }
         let key = (event.topic_id, event.partition);
         if let Some(view) = builder.current().partition(&event.topic_id, event.partition) {
             // A follower may learn of a leader before that announces its ISR. The view's ISR stands in for it only if the
@@ -87,6 +94,10 @@ impl KnownLeaders {
             let is_isr_valid = (event.term <= Term(1) || is_isr_inherited(view, event.term))
                 && self.last_announcement_ms.contains_key(&event.leader);
             let is_isr_unknown = is_newer && !is_isr_valid;
+            let is_known_leader = view.leader.is_some_and(|known| known.epoch == event.term.leader_epoch());
+            if is_newer || is_known_leader && event.in_sync.is_some() {
+                builder.set_resigned_leader(view.group, None);
+            }
             builder.leader_changed(&event.topic_id, event.partition, event.term, event.leader);
             let leader_only = [event.leader];
             if let Some(in_sync) = event.in_sync.as_deref().or(is_isr_unknown.then_some(&leader_only[..])) {
@@ -107,6 +118,13 @@ impl KnownLeaders {
     /// the other nodes.
     fn record_local_event(&mut self, event: &LeaderEvent, this_node: NodeId) {
         let key = (event.topic_id, event.partition);
+        if is_resignation(event) {
+            if self.resignations.insert(key, event.clone()).is_none() {
+                self.changes.push(event.clone());
+            }
+            return;
+        }
+        self.resignations.remove(&key);
         let known = self.led_partitions.get(&key);
         if event.leader != this_node {
             if known.is_some_and(|known| known.term < event.term) {
@@ -141,7 +159,11 @@ impl KnownLeaders {
                 }
             }
             Change::TopicDeleted(topic) => {
-                for events in [&mut self.pending, &mut self.led_partitions] {
+                topic
+                    .partitions
+                    .iter()
+                    .for_each(|partition| builder.set_resigned_leader(partition.group, None));
+                for events in [&mut self.pending, &mut self.led_partitions, &mut self.resignations] {
                     events.retain(|(id, _), _| *id != topic.id);
                 }
             }
@@ -195,8 +217,11 @@ impl ControllerHost {
     fn announce_to(&mut self, context: &mut ShardContext, node: NodeId, events: &[LeaderEvent]) {
         // An empty list is sent too, to show that this node is alive.
         let chunks = events.chunks(EVENTS_PER_MESSAGE_MAX).chain(events.is_empty().then_some(events));
+        let is_older = context.has_protocol_version_below(node, RECOVERY_FROM);
         for chunk in chunks {
-            context.outputs.peer.push(PeerOut { node, message: PeerMessage::Leaders(chunk.to_vec()) });
+            let readable =
+                chunk.iter().filter(|event| !(is_older && is_resignation(event))).cloned().collect();
+            context.outputs.peer.push(PeerOut { node, message: PeerMessage::Leaders(readable) });
         }
     }
 
@@ -205,7 +230,10 @@ impl ControllerHost {
             // A node that has not joined the cluster yet must not appear to be a live member.
             return;
         }
-        let led: Vec<LeaderEvent> = self.leaders.led_partitions.values().cloned().collect();
+        let all = self.leaders.led_partitions.values().chain(self.leaders.resignations.values());
+        let mut led: Vec<LeaderEvent> = all.cloned().collect();
+        // Each resignation directly follows the announcement that it revokes, so that one step applies both.
+        led.sort_by_key(|event| (event.topic_id, event.partition));
         nodes.iter().for_each(|node| self.announce_to(context, *node, &led));
     }
 

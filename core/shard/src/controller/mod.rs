@@ -43,6 +43,7 @@ pub mod quorum;
 pub mod registration;
 mod replaced_directories;
 mod requests;
+mod resignations;
 mod response_cache;
 mod state;
 mod store;

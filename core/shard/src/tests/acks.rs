@@ -174,6 +174,40 @@ fn cut_off_replica(cluster: &mut Cluster, node: i32, group: RaftGroupId) {
     }));
 }
 
+/// Lets a node have the votes and heartbeats of one group, but no entries.
+fn withhold_entries(cluster: &mut Cluster, node: i32, group: RaftGroupId) {
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
+        to.0 == node
+            && matches!(message, PeerMessage::Raft { group: other, message } if *other == group && !message.entries.is_empty())
+    }));
+}
+
+#[test]
+fn no_batch_waits_for_a_follower_that_is_far_behind() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    let [behind, current] = cluster.other_running_nodes(leader)[..] else { panic!("two followers") };
+    cluster.kill(behind, true);
+    (0..12).for_each(|_| {
+        drop(cluster.produce(leader, group, super::membership::batch_of_size(400_000), Acks::All))
+    });
+    withhold_entries(&mut cluster, behind, group);
+    cluster.restart(behind);
+    cluster.advance(500);
+    assert_eq!(cluster[leader].shard.totals().offline, 0);
+    cluster[current].hold_wal_writes = true;
+    let waiting = cluster.send_produce(leader, group, small_batch(), Acks::All);
+    cluster.advance(10);
+    cluster.kill(current, true);
+    cluster.advance(1_500);
+    assert_eq!(cluster.take_produce_outcome(leader, waiting).unwrap().error, ErrorCode::RequestTimedOut);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::NotEnoughReplicas);
+    let totals = cluster[leader].shard.totals();
+    assert!(totals.offline == 1 && totals.conditions.iter().any(|one| one.name == "partitions_offline"));
+    cluster.drop_filter = None;
+    cluster.wait_until("the follower has caught up", |cluster| cluster.isr(leader, group).len() == 2);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::None);
+}
+
 #[test]
 fn a_partition_is_offline_while_its_new_leader_waits_for_a_follower() {
     let (mut cluster, group, former) = Cluster::with_topic();
@@ -181,11 +215,7 @@ fn a_partition_is_offline_while_its_new_leader_waits_for_a_follower() {
     cluster.kill(behind, true);
     cluster.produce(former, group, small_batch(), Acks::All);
     cluster.kill(former, true);
-    // Votes and heartbeats arrive, but no entries.
-    cluster.drop_filter = Some(Box::new(move |_, to, message| {
-        to.0 == behind
-            && matches!(message, PeerMessage::Raft { group: other, message, .. } if *other == group && !message.entries.is_empty())
-    }));
+    withhold_entries(&mut cluster, behind, group);
     cluster.restart(behind);
     let is_reported = |cluster: &Cluster| {
         let totals = cluster[next].shard.totals();

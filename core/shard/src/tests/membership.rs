@@ -16,7 +16,7 @@ use super::*;
 use crate::controller::{ControllerReply, ControllerRequest};
 use crate::message::*;
 
-fn batch_of_size(bytes: usize) -> BytesMut {
+pub(super) fn batch_of_size(bytes: usize) -> BytesMut {
     batch_of_values(&[&vec![7; bytes]], WALL_MS)
 }
 

@@ -1,5 +1,9 @@
 //! A node reports a partition as online, and itself as ready, exactly when clients can rely on that.
 
+use chronik_net::codec::ApiKey;
+use chronik_tests::cluster::view::View;
+use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse};
+
 use super::*;
 
 #[test]
@@ -27,6 +31,51 @@ fn a_node_names_a_leader_that_only_the_others_reach_and_still_counts_dead_nodes(
     });
     cluster.kill(4);
     cluster.wait("both are offline", FORMATION_TIMEOUT, |cluster| leaders(cluster) == Some(vec![-1, -1]));
+}
+
+#[test]
+fn no_node_names_a_leader_that_has_stepped_down_or_restarted() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("resigned-leader", Options::five_nodes().with_proxies());
+    cluster.create_on_nodes("t", &[&[2, 3]], &[]);
+    for is_restarted in [false, true] {
+        cluster.run_command("cluster move-leader t 0 2");
+        is_restarted.then(|| cluster.kill(2));
+        cluster.network_faults().block_between(2, 3);
+        is_restarted.then(|| cluster.spawn(2));
+        cluster.wait("no node names a leader", FORMATION_TIMEOUT, |cluster| {
+            let has_none = |view: View| view.brokers.len() == 5 && view.leaders("t").is_none();
+            [1, 2, 4, 5].into_iter().all(|node| cluster.view(node).is_some_and(has_none))
+        });
+        let request = ElectLeadersRequest::default().with_election_type(1).with_topic_partitions(None);
+        cluster.wait(
+            "an unclean election says that it has elected no leader",
+            FORMATION_TIMEOUT,
+            |cluster| {
+                let response = cluster.connect(1).request(ApiKey::ElectLeaders, 2, &request);
+                response.is_ok_and(|response: ElectLeadersResponse| {
+                    format!("{response:?}").contains("has no leader")
+                })
+            },
+        );
+        cluster.network_faults().heal();
+        cluster.wait_leaders("t", FORMATION_TIMEOUT);
+    }
+}
+
+#[test]
+fn a_recovery_fails_while_another_selected_partition_has_no_leader() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("partly-recovered", Options::five_nodes().with_proxies());
+    cluster.create_on_nodes("cut", &[&[3, 4, 5]], &[]);
+    cluster.create_on_nodes("single", &[&[5]], &[]);
+    cluster.network_faults().block_between(3, 4);
+    cluster.kill(5);
+    cluster.wait("both partitions are offline", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("(4 up)  partitions 2 (2 offline")
+    });
+    let (code, output) = cluster.try_command("cluster recover-partitions --dead-nodes 5 --accept-loss");
+    assert!(code == Some(1) && output.contains("cut-0"), "{output}");
 }
 
 #[test]

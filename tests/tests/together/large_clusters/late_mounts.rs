@@ -173,3 +173,22 @@ fn wait_until_named(cluster: &mut Cluster) {
     }
     wait_for_problem(cluster, "node 3 cannot vote");
 }
+
+#[test]
+fn a_node_does_not_start_without_the_disk_of_its_partition_files() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("late-partition-files");
+    cluster.allow_in_log("it has no partitions");
+    fill_segments(&mut cluster, &[2]);
+    cluster.stop(2);
+    let (mount_point, disk) = (cluster.data_dir(2).join("data"), cluster.directory().join("unmounted"));
+    fs::rename(&mount_point, &disk).unwrap();
+    fs::create_dir(&mount_point).unwrap();
+    cluster.spawn(2);
+    eventually("the node exits", FORMATION_TIMEOUT, || cluster.has_exited(2));
+    assert!(cluster.log(2).contains("Mount its disk"));
+    // This fails unless the mount point is still empty.
+    fs::rename(&disk, &mount_point).unwrap();
+    cluster.restart(2);
+    assert_eq!(cluster.readable("t"), 5);
+}

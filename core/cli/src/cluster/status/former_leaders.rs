@@ -20,7 +20,7 @@ use crate::cluster::view::{Node, Partition, View};
 const LATEST_TIMESTAMP: i64 = -1;
 
 /// Removes the leaders that have stepped down without a successor, as when the replicas cannot reach each other. Metadata
-/// keeps naming such a leader while its node is up.
+/// keeps naming such a leader while its node is up. Also removes those that reject records because their ISR is no majority.
 ///
 /// Only a node that reports offline partitions is probed, because its report does not name them all. It must reject a
 /// partition twice, with no successor in between, so that an election or a move does not count.
@@ -29,15 +29,17 @@ pub(in crate::cluster) fn without_former_leaders(
     access: &ConnectionSettings,
     is_responding: impl Fn(i32) -> bool,
 ) -> View {
-    let mut suspects = Vec::new();
+    let (mut suspects, mut stalled) = (Vec::new(), BTreeSet::new());
     for (id, node) in view.nodes.iter().filter(|(id, node)| node.is_up && is_responding(**id)) {
         let led = Vec::from_iter(view.partitions.iter().filter(|one| one.leader == Some(*id)));
         if !led.is_empty() && conditions::reports_offline_partitions(&node.address, access) {
+            stalled
+                .extend(led.iter().copied().filter(|one| lacks_in_sync_majority(one)).map(Partition::name));
             suspects.push((node, rejected_partitions(node, access, led).unwrap_or_default()));
         }
     }
     suspects.retain(|(_, partitions)| !partitions.is_empty());
-    if suspects.is_empty() {
+    if suspects.is_empty() && stalled.is_empty() {
         return view;
     }
     std::thread::sleep(CONVERGENCE_TIMEOUT);
@@ -50,11 +52,22 @@ pub(in crate::cluster) fn without_former_leaders(
     let rejected = suspects
         .into_iter()
         .flat_map(|(node, led)| rejected_partitions(node, access, led).unwrap_or_default());
-    let offline: BTreeSet<String> = rejected.filter(lacks_successor).map(Partition::name).collect();
+    let mut offline: BTreeSet<String> = rejected.filter(lacks_successor).map(Partition::name).collect();
+    let still_stalled =
+        newer.partitions.iter().filter(|one| lacks_in_sync_majority(one)).map(Partition::name);
+    offline.extend(still_stalled.filter(|name| stalled.contains(name)));
     for partition in view.partitions.iter_mut().filter(|one| offline.contains(&one.name())) {
         partition.leader = None;
     }
     view
+}
+
+/// Replicas that a move adds or removes may be no voters, so they count only if they are in sync.
+fn lacks_in_sync_majority(partition: &Partition) -> bool {
+    let is_moving = |node: &i32| partition.adding.contains(node) || partition.removing.contains(node);
+    let missing =
+        partition.replicas.iter().filter(|node| !partition.in_sync.contains(node) && !is_moving(node));
+    missing.count() >= partition.in_sync.len().max(1)
 }
 
 /// Like [`without_former_leaders`], for a caller that does not know which nodes respond. The leaders are probed in parallel,

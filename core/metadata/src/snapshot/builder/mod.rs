@@ -16,7 +16,7 @@ use chronik_core_config::layers::{BrokerLayers, ConfigMap};
 use chronik_core_config::topic::{LEGACY_MESSAGE_BYTES_MAX, TopicConfig};
 use chronik_core_coordinator::modern::Kind;
 use chronik_wal_format::planted::{Bug, is_planted};
-use chronik_wal_format::types::{NodeId, RaftIndex, Term};
+use chronik_wal_format::types::{NodeId, RaftGroupId, RaftIndex, Term};
 use uuid::Uuid;
 
 use super::{FinalizedFeatures, Leader, PartitionView, RemovedNodes, Snapshot, TopicView};
@@ -318,6 +318,19 @@ impl SnapshotBuilder {
                 fenced.remove(&node)
             } else {
                 fenced.insert(node)
+            };
+            self.dirty = true;
+        }
+    }
+
+    /// Records that a partition's last known leader has resigned, or that it has a leader again. Internal.
+    #[doc(hidden)]
+    pub fn set_resigned_leader(&mut self, group: RaftGroupId, leader: Option<Leader>) {
+        let resigned = &mut self.next_snapshot.balancer.membership.resigned_leaders;
+        if resigned.get(&group) != leader.as_ref() {
+            match leader {
+                Some(leader) => Arc::make_mut(resigned).insert(group, leader),
+                None => Arc::make_mut(resigned).remove(&group),
             };
             self.dirty = true;
         }

@@ -161,7 +161,7 @@ fn choose_leader(
 ) -> Result<chronik_wal::types::NodeId, (ResponseError, String)> {
     let reject = |code: ResponseError, message: &str| Err((code, message.to_owned()));
     let is_up = |node| snapshot.brokers.contains_key(&node) && !snapshot.fenced.contains(&node);
-    let leader = partition.leader.filter(|leader| is_up(leader.node));
+    let leader = snapshot.acting_leader(partition).filter(|leader| is_up(leader.node));
     let not_needed = "Leader election not needed for topic partition.";
     if election_type == UNCLEAN {
         // This stands unless the active controller finds that the partition has no majority.

@@ -41,6 +41,17 @@ pub(super) async fn elect(context: &Rc<HandlerContext>, rows: &mut [Row], is_for
         }
     }
     apply_results(rows, &run.results, failure.as_ref());
+    // The controller leaves out the partitions that have enough replicas on nodes that are up.
+    let snapshot = context.router.snapshot();
+    for row in rows.iter_mut().filter(|row| row.needs_no_election()) {
+        let view = snapshot.topic(&row.topic).and_then(|topic| topic.partition(row.index));
+        if view.is_some_and(|view| {
+            snapshot.acting_leader(view).is_none_or(|leader| snapshot.is_down(leader.node))
+        }) {
+            let message = "The partition has no leader, although enough of its replicas are up. See `chronik-server cluster health`.";
+            row.error = Some((ResponseError::EligibleLeadersNotAvailable, message.to_owned()));
+        }
+    }
 }
 
 async fn send(

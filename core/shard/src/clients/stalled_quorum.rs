@@ -1,0 +1,84 @@
+//! Fails the batches that would wait for a hung disk, or for a follower that is far behind and that the quorum needs. Runs on
+//! the shard.
+//!
+//! Responses are sent in order, so one such batch would hold up the client's batches for all other partitions.
+//!
+//! Invariant: clients retry each of these errors.
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::RaftGroupId;
+
+use super::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::ProduceOutcome;
+use crate::partition::{Partition, WaiterKind};
+
+impl ShardContext {
+    pub(crate) fn needs_hung_disk(&self, group: RaftGroupId) -> bool {
+        let is_hung =
+            |peer| self.node_of(group, peer).is_some_and(|node| self.health.is_minority_disk_hung(node));
+        self.health.has_hung_node() && !self.driver.is_quorum(group, |peer| !is_hung(peer))
+    }
+
+    /// Returns whether a partition that this shard leads can commit nothing until a follower has caught up. That follower's
+    /// heartbeats keep the leader in office.
+    pub(crate) fn needs_lagging_follower(&self, partition: &Partition) -> bool {
+        let (group, isr) = (partition.group, &partition.in_sync);
+        let is_reachable =
+            |peer| self.node_of(group, peer) == Some(self.node) || self.reachable_node(group, peer).is_some();
+        let is_current = |peer| {
+            self.node_of(group, peer).is_some_and(|node| isr.nodes().contains(&node))
+                || self.driver.is_caught_up(group, peer)
+        };
+        // Only a leader has an ISR.
+        (1..=isr.voter_count / 2).contains(&isr.count())
+            && self.driver.is_quorum(group, is_reachable)
+            && !self.driver.is_quorum(group, is_current)
+    }
+
+    pub(super) fn rejection_for_stalled_quorum(&self, group: RaftGroupId) -> Option<ProduceOutcome> {
+        let error = if self.health.is_minority_disk_hung(self.node) || self.needs_hung_disk(group) {
+            ErrorCode::KafkaStorageError
+        } else if self.partitions.get(&group).is_some_and(|partition| self.needs_lagging_follower(partition))
+        {
+            ErrorCode::NotEnoughReplicas
+        } else {
+            return None;
+        };
+        Some(self.leader_term(group).err().unwrap_or(ProduceOutcome::rejected(error)))
+    }
+}
+
+impl ClientRequests {
+    /// Ends all requests if the local disk hangs.
+    pub(crate) fn fail_produces_if_disk_hung(&mut self, context: &mut ShardContext) {
+        if context.health.is_minority_disk_hung(context.node) {
+            let mut slices: Vec<u64> = self.produces.keys().copied().collect();
+            slices.sort_unstable();
+            slices.into_iter().for_each(|slice| self.produce_timed_out(context, slice));
+        }
+    }
+
+    /// Ends the wait of the proposed batches that cannot be committed for now. Called every second.
+    pub(crate) fn fail_waiters_of_stalled_quorums(&mut self, context: &mut ShardContext) {
+        if self.produces.is_empty() {
+            return;
+        }
+        let blocked_partitions = context.partitions.values().filter(|partition| {
+            !partition.waiters.is_empty()
+                && (context.needs_hung_disk(partition.group) || context.needs_lagging_follower(partition))
+        });
+        let waiting: Vec<WaiterKind> =
+            blocked_partitions.flat_map(|partition| &partition.waiters).map(|waiter| waiter.who).collect();
+        for waiting_request in waiting {
+            if let WaiterKind::Produce { slice, item, .. } = waiting_request {
+                self.complete_item(
+                    context,
+                    slice,
+                    item,
+                    ProduceOutcome::rejected(ErrorCode::RequestTimedOut),
+                );
+            }
+        }
+    }
+}
