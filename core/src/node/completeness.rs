@@ -79,21 +79,40 @@ pub(super) fn has_checkpointed_files(group: &RecoveredGroup) -> bool {
 
 /// Rejects a `data` without any partition directory although it has had some, as when its disk is not mounted. The node
 /// would otherwise write new records to the disk under the mount point.
+///
+/// Only `groups` count, because a removed replica's files may be deleted before the WAL records the removal.
 pub(super) fn check_partitions_are_mounted(
     disk: &dyn Disk,
     store: &FileStore,
     wals: &[Recovered],
+    groups: &[RaftGroupId],
 ) -> Result<(), IdentityError> {
     let is_empty = match disk.list_dir(&store.data_dir) {
         Ok(entries) => entries.iter().all(|entry| !entry.is_dir || !entry.name.contains('-')),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
-    if !is_empty || !wals.iter().flat_map(|wal| wal.groups.values()).any(has_checkpointed_files) {
+    let mut recovered = groups.iter().filter_map(|group| wals.iter().find_map(|wal| wal.groups.get(group)));
+    if !is_empty || !recovered.any(has_checkpointed_files) {
         return Ok(());
     }
     let reason = "it has no partitions, although this node has stored some in it. Mount its disk, or put the files back. If \
-                  they are lost, run `chronik-server log repair`, or replace this node if its partitions have other replicas";
+                  they are lost, replace this node, or restore its data directory from a backup";
     Err(IdentityError::Io { what: "use", path: store.data_dir.clone(), source: io::Error::other(reason) })
+}
+
+/// Returns the Raft groups of the partitions whose files this node keeps.
+pub(super) fn kept_groups(snapshot: &Snapshot) -> Vec<RaftGroupId> {
+    let mut groups = Vec::new();
+    for topic in snapshot.topics.values() {
+        for (view, index) in topic.partitions.iter().zip(0..) {
+            if view.replica_on(snapshot.node).is_some()
+                || snapshot.surviving_peer(PartitionKey(topic.id, index)).is_some()
+            {
+                groups.push(view.group);
+            }
+        }
+    }
+    groups
 }
 
 /// Marks the WALs that are incomplete, as far as that shows without the cluster metadata.

@@ -147,12 +147,18 @@ fn recover_and_verify(
         completeness::check_wals(disk, &store, identity, &mut wals)?;
     }
     require_complete(&wals)?;
-    completeness::check_partitions_are_mounted(disk, &store, &wals)?;
+    completeness::check_partitions_are_mounted(disk, &store, &wals, &[RaftGroupId::METADATA])?;
     let log = MetadataLog::open(disk, &params[0], &mut wals[0])?;
     check_identity(identity, &log, &wals)?;
     let mut builder = SnapshotBuilder::new(setup.node, identity.shards, setup.configs.clone());
     builder.reset(&log.state);
     builder.set_applied_index(log.applied);
+    completeness::check_partitions_are_mounted(
+        disk,
+        &store,
+        &wals,
+        &completeness::kept_groups(builder.current()),
+    )?;
     if let Some(group) = completeness::groups_newer_than_metadata(&log.state, &wals).first() {
         wals[0].mark_incomplete(format!("the replica of Raft group {group} is newer than the metadata log"));
     }

@@ -439,8 +439,8 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 408),
-        (InternalBug::CancelledCopyCounts, 172),
+        (InternalBug::PeerIdInherited, 467),
+        (InternalBug::CancelledCopyCounts, 249),
         (InternalBug::EarlyTakeover, 3),
         (InternalBug::LogStartsNotCompared, 14),
         (InternalBug::ReturnedNodeAccepted, 556_887),
@@ -452,7 +452,7 @@ fn planted_bugs_of_large_clusters_are_found() {
     let bug = PlantedBug::Internal(InternalBug::OutdatedSettingsApplied);
     assert_planted_bug_is_detected(bug, 1, RunPlan::lifted_retention);
     let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);
-    assert_planted_bug_is_detected(bug, 2, RunPlan::late_cancels);
+    assert_planted_bug_is_detected(bug, 4, RunPlan::late_cancels);
 }
 
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does. To look for a new first

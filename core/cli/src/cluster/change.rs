@@ -347,7 +347,8 @@ impl ClusterAdmin {
         }
         let has_non_preferred_leader = |partition: &&Partition| {
             let first = partition.replicas.first().copied();
-            partition.leader.is_some() && partition.leader != first
+            let is_up = first.and_then(|node| view.nodes.get(&node)).is_some_and(|node| node.is_up);
+            partition.leader.is_some() && partition.leader != first && is_up
         };
         let elections: Vec<Move> = view
             .partitions

@@ -14,7 +14,7 @@ pub(crate) mod selection;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId};
+use chronik_wal_format::types::{LeaderEpoch, NodeId, PeerId, RaftGroupId};
 
 use self::marks::Marks;
 pub use self::marks::{Recovery, is_mark};
@@ -157,8 +157,18 @@ impl Snapshot {
     /// Returns a partition's last known leader, unless that has resigned or has lost its majority.
     #[must_use]
     pub fn acting_leader(&self, view: &PartitionView) -> Option<Leader> {
-        let resigned = self.balancer.membership.resigned_leaders.get(&view.group);
-        view.leader.filter(|leader| resigned != Some(leader) && !self.lacks_majority(view))
+        let membership = &self.balancer.membership;
+        // A node from which this one is cut off cannot announce that it leads its only replica.
+        let unannounced = || match &*view.replicas {
+            [only] if membership.reached_by_others.contains(&only.node) => {
+                Some(Leader { node: only.node, epoch: LeaderEpoch(-1) })
+            }
+            _ => None,
+        };
+        let resigned = membership.resigned_leaders.get(&view.group);
+        view.leader
+            .or_else(unannounced)
+            .filter(|leader| resigned != Some(leader) && !self.lacks_majority(view))
     }
 
     /// Returns whether a node is down for clients. One that is only cut off from this node still serves them.

@@ -119,7 +119,7 @@ impl KnownLeaders {
     fn record_local_event(&mut self, event: &LeaderEvent, this_node: NodeId) {
         let key = (event.topic_id, event.partition);
         if is_resignation(event) {
-            if self.resignations.insert(key, event.clone()).is_none() {
+            if self.resignations.insert(key, event.clone()).as_ref() != Some(event) {
                 self.changes.push(event.clone());
             }
             return;

@@ -1,7 +1,7 @@
 //! Tells all nodes that the last leader of a partition no longer leads it, and has no successor. Otherwise Metadata would
 //! name that leader for as long as its node is up.
 //!
-//! A resignation travels as a [`LeaderEvent`] whose ISR is [`NO_ISR`]. It says that the sender leads in no term up to its own.
+//! A resignation travels as a [`LeaderEvent`] with [`NOT_LEADING`] or [`ELECTED`] in place of an ISR.
 //!
 //! Invariant: a resignation changes only what clients are told. The last leader and its ISR stay known.
 
@@ -11,16 +11,21 @@ use chronik_wal::types::{NodeId, RaftGroupId, Term};
 use crate::Shard;
 use crate::message::LeaderEvent;
 
-const NO_ISR: [NodeId; 1] = [NodeId(-1)];
+/// The sender leads in no term up to that of the event.
+const NOT_LEADING: &[NodeId] = &[NodeId(-1)];
+
+/// The sender has won that term, but serves no client yet. So no replica leads in any term up to it.
+const ELECTED: &[NodeId] = &[NodeId(-2)];
 
 pub(super) fn is_resignation(event: &LeaderEvent) -> bool {
-    event.in_sync.as_deref() == Some(&NO_ISR[..])
+    event.in_sync.as_deref().is_some_and(|marker| [NOT_LEADING, ELECTED].contains(&marker))
 }
 
-/// Marks the known leader as resigned, if it is the sender.
+/// Marks the known leader as resigned, if the event applies to it.
 pub(super) fn apply(event: &LeaderEvent, builder: &mut SnapshotBuilder) {
     let Some(view) = builder.current().partition(&event.topic_id, event.partition) else { return };
-    if let Some(leader) = view.leader.filter(|leader| leader.node == event.leader)
+    let is_elected = event.in_sync.as_deref() == Some(ELECTED);
+    if let Some(leader) = view.leader.filter(|leader| is_elected || leader.node == event.leader)
         && leader.epoch.term().is_some_and(|term| term <= event.term)
     {
         builder.set_resigned_leader(view.group, Some(leader));
@@ -39,12 +44,15 @@ impl Shard {
             let key = context.partition_keys.get(&group)?;
             let known = context.snapshot.partition(&key.0, key.1)?.leader;
             // After a restart, this node does not know whether it was the last leader.
-            known.is_none_or(|leader| leader.node == context.node).then(|| LeaderEvent {
+            let may_be_named = known.is_none_or(|leader| leader.node == context.node);
+            let marker =
+                if context.is_elected(group) { ELECTED } else { may_be_named.then_some(NOT_LEADING)? };
+            Some(LeaderEvent {
                 topic_id: key.0,
                 partition: key.1,
                 term,
                 leader: context.node,
-                in_sync: Some(NO_ISR.into()),
+                in_sync: Some(marker.into()),
             })
         };
         let events = Vec::from_iter(leaderless.chain(corrupt).filter_map(resignation));

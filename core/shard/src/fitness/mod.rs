@@ -221,7 +221,9 @@ impl HealthMonitor {
             update_duration(&mut peer.connected_ms, is_connected && !is_silent);
         }
         let stable = self.peers.iter().filter(|(_, peer)| peer.connected_ms >= STABLE_CONNECTION_MS);
-        self.local_status.connected = stable.map(|(node, _)| *node).collect();
+        // A fenced node serves no client, so it is no fault to be cut off from it.
+        let serving = stable.map(|(node, _)| *node).filter(|node| !context.snapshot.fenced.contains(node));
+        self.local_status.connected = serving.collect();
     }
 
     /// Returns whether the other nodes whose status satisfies `predicate` are a majority of the cluster.

@@ -58,7 +58,7 @@ pub(super) struct NodeStatus {
     pub(super) health: NodeHealth,
     /// The duration of the latest WAL writes on the node's slowest shard.
     pub(super) latency_ms: u64,
-    /// The nodes with which this one has had stable connections in both directions.
+    /// The unfenced nodes with which this one has had stable connections in both directions.
     pub(super) connected: BTreeSet<NodeId>,
 }
 

@@ -340,7 +340,11 @@ impl Replication {
             return true;
         }
         let has_quorum_without_local_replica = |view: &PartitionView| {
-            !view.in_sync.contains(&context.node) && view.in_sync.len() > configuration.get_voters().len() / 2
+            // After a leader has failed, its ISR stays until the successor has committed an entry, which may need this replica.
+            let reachable_count = view.in_sync.iter().filter(|node| context.nodes_up.contains(node)).count();
+            !view.in_sync.contains(&context.node)
+                && reachable_count > configuration.get_voters().len() / 2
+                && context.snapshot.acting_leader(view).is_some()
         };
         context.partition_view(group).is_some_and(has_quorum_without_local_replica)
     }

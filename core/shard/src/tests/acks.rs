@@ -187,9 +187,7 @@ fn no_batch_waits_for_a_follower_that_is_far_behind() {
     let (mut cluster, group, leader) = Cluster::with_topic();
     let [behind, current] = cluster.other_running_nodes(leader)[..] else { panic!("two followers") };
     cluster.kill(behind, true);
-    (0..12).for_each(|_| {
-        drop(cluster.produce(leader, group, super::membership::batch_of_size(400_000), Acks::All))
-    });
+    (0..12).for_each(|_| drop(cluster.produce(leader, group, batch_of_size(400_000), Acks::All)));
     withhold_entries(&mut cluster, behind, group);
     cluster.restart(behind);
     cluster.advance(500);

@@ -1,6 +1,5 @@
 //! Tests of adding and removing replicas while clients are active.
 
-use bytes::BytesMut;
 use chronik_core_metadata::membership::ReplicaMessage;
 use chronik_core_metadata::snapshot::PartitionView;
 use chronik_net_codec::messages::alter_partition_reassignments_request::{
@@ -15,10 +14,6 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
 use super::*;
 use crate::controller::{ControllerReply, ControllerRequest};
 use crate::message::*;
-
-pub(super) fn batch_of_size(bytes: usize) -> BytesMut {
-    batch_of_values(&[&vec![7; bytes]], WALL_MS)
-}
 
 /// Reassigns partition 0 of the topic to these nodes.
 pub(super) fn reassign(cluster: &mut Cluster, nodes: &[i32]) {

@@ -1,6 +1,5 @@
 //! Tests of Produce: when batches are acknowledged, rejected or delayed.
 
-use bytes::BytesMut;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch;
 use chronik_wal::compress::{Compression, DecompressCaps};
@@ -23,10 +22,6 @@ fn outcomes(reply: Option<Reply>) -> Vec<ProduceOutcome> {
         Some(Reply::Produce(outcomes)) => outcomes,
         other => panic!("expected a reply to Produce, got {other:?}"),
     }
-}
-
-fn batch_of_size(bytes: usize) -> BytesMut {
-    batch_of_values(&[&vec![7; bytes]], WALL_MS)
 }
 
 #[test]

@@ -119,6 +119,11 @@ pub(crate) fn small_batch() -> BytesMut {
     batch_of_values(&[b"value"], WALL_MS)
 }
 
+/// A batch of one record with a value of this size.
+pub(crate) fn batch_of_size(bytes: usize) -> BytesMut {
+    batch_of_values(&[&vec![7; bytes]], WALL_MS)
+}
+
 /// The request that sets a config of the topic.
 pub(crate) fn set_config_request(name: &'static str, value: &'static str) -> ControllerRequest {
     let config = AlterableConfig::default()

@@ -1,15 +1,10 @@
 //! Tests of resetting a log's files after a new metadata image or a Raft snapshot.
 
-use bytes::BytesMut;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex};
 
 use super::*;
 use crate::message::*;
-
-fn batch_of_size(bytes: usize) -> BytesMut {
-    batch_of_values(&[&vec![7; bytes]], WALL_MS)
-}
 
 /// Makes every member replace the metadata log so far with an image.
 fn request_image(cluster: &mut Cluster) {

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use bytes::BytesMut;
 use chronik_core_config::layers::ConfigMap;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
@@ -15,10 +14,6 @@ use crate::message::*;
 const BATCH_BYTES: usize = 100 << 10;
 
 const BATCHES: usize = 120;
-
-fn batch_of_size(bytes: usize) -> BytesMut {
-    batch_of_values(&[&vec![7; bytes]], WALL_MS)
-}
 
 fn cluster_with_rate(config: &str, rate: u64) -> Cluster {
     let configs = ConfigMap::from([(config.to_owned(), rate.to_string())]);
@@ -103,6 +98,40 @@ fn add_throttled_replica(rate_config: &str, replicas_config: &str) {
     cluster.wait_until("the new replica has caught up", |cluster| {
         cluster.high_watermark(new_replica, group) == cluster.high_watermark(leader, group)
     });
+}
+
+#[test]
+fn a_follower_that_a_new_leader_needs_is_not_throttled() {
+    for is_leader_killed in [true, false] {
+        let mut cluster = cluster_with_rate("follower.replication.throttled.rate", 50_000);
+        let group = cluster.create_topic(TOPIC, 1, &[("follower.replication.throttled.replicas", "*")]);
+        let former = cluster.wait_for_leader(group);
+        let [behind, next] = cluster.other_running_nodes(former)[..] else { panic!("two followers") };
+        cluster.kill(behind, true);
+        produce_backlog(&mut cluster, former, group);
+        cluster.restart(behind);
+        cluster.advance(1_000);
+        assert_eq!(cluster.isr(former, group).len(), 2, "the follower is throttled");
+        match is_leader_killed {
+            true => cluster.kill(former, true),
+            // Its node stays connected to the throttled one, so only its successor can tell that it no longer leads.
+            false => {
+                cluster.drop_filter = Some(Box::new(move |from, to, message| {
+                    [from.0, to.0].contains(&former)
+                        && matches!(message, PeerMessage::Raft { .. } | PeerMessage::Heartbeats(_))
+                }))
+            }
+        }
+        // This wakes the successor if it is quiescent.
+        cluster[next].handle(crate::Event::NodeDown { node: NodeId(former), refused: false });
+        cluster.wait_until("the successor is elected", |cluster| {
+            cluster[next].shard.context.is_elected(group) || cluster.current_leader(group) == Some(next)
+        });
+        let elected_ms = cluster.now.mono_ms;
+        cluster.wait_until("it serves clients", |cluster| cluster.current_leader(group) == Some(next));
+        let took_ms = cluster.now.mono_ms - elected_ms;
+        assert!(took_ms < 5_000, "{took_ms} ms, leader killed: {is_leader_killed}");
+    }
 }
 
 #[test]

@@ -38,7 +38,8 @@ fn topic_of(key_type: i8) -> Option<&'static str> {
 }
 
 fn leader_of(snapshot: &Snapshot, key: &str, key_type: i8) -> Option<Leader> {
-    snapshot.coordinator_partition(topic_of(key_type)?, key)?.1.leader
+    let (_, view) = snapshot.coordinator_partition(topic_of(key_type)?, key)?;
+    snapshot.acting_leader(view)
 }
 
 /// Returns the coordinators for the first `LEADERS_MAX` keys in the request.

@@ -40,3 +40,15 @@ fn an_earlier_plan_moves_no_replica_to_a_node_that_was_drained_meanwhile() {
     cluster.run_command("cluster drain 1");
     assert!(cluster.view(3).unwrap().topics["t"].values().all(|partition| !partition.replicas.contains(&5)));
 }
+
+#[test]
+fn a_rebalance_elects_no_preferred_leader_that_is_down() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("rebalance-beside-dead-node");
+    cluster.create_on_nodes("t", &[&[5, 1, 2]], &[]);
+    cluster.kill(5);
+    cluster.wait("node 5 is down", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("(4 up)")
+    });
+    cluster.run_command("cluster rebalance --timeout 30");
+}

@@ -25,11 +25,21 @@ fn a_node_names_a_leader_that_only_the_others_reach_and_still_counts_dead_nodes(
             && !reports(cluster, "partitions_offline")
             && leaders(cluster) == Some(vec![4, 5])
     });
+    cluster.wait("the controller reaches all nodes", FORMATION_TIMEOUT, |cluster| {
+        cluster.view(1).is_some_and(|view| ![3, 4].contains(&view.controller))
+    });
+    cluster.create_on_nodes("created-later", &[&[4]], &[]);
     cluster.kill(5);
     cluster.wait("the partition of the dead node is offline", FORMATION_TIMEOUT, |cluster| {
         reports(cluster, "partitions_offline") && leaders(cluster) == Some(vec![4, -1])
     });
+    cluster.allow_in_log(PREVIOUS_PROCESS_ERROR);
+    cluster.allow_in_log("its data directory is empty");
     cluster.kill(4);
+    cluster.wipe(4);
+    cluster.spawn(4);
+    // Longer than it takes for the other nodes to report their connections to the empty node as stable.
+    std::thread::sleep(Duration::from_secs(12));
     cluster.wait("both are offline", FORMATION_TIMEOUT, |cluster| leaders(cluster) == Some(vec![-1, -1]));
 }
 

@@ -66,6 +66,8 @@ pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<Str
     let is_visible_in_metadata = |condition: &Condition| {
         condition.is(Kind::NoController) && view.quorum_error.is_some()
             || condition.is(Kind::PartitionsOffline)
+                // The other causes say more than the metadata does.
+                && condition.cause.contains("have no leader")
                 && !offline.is_empty()
                 && condition.partitions.iter().all(|name| offline.contains(name))
             || condition.is(Kind::UnderReplicated)
