@@ -170,6 +170,12 @@ impl Shard {
                     group,
                     "partitions led by this node reject records until a follower that their quorum needs has caught up",
                 );
+            } else if context.is_memory_exhausted() {
+                add(
+                    Kind::PartitionsOffline,
+                    group,
+                    "partitions led by this node reject records, because offline partitions fill their shard's memory",
+                );
             }
             let Some(view) = context.partition_view(group).filter(|view| view.replicas.len() > 1) else {
                 continue;

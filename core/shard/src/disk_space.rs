@@ -109,7 +109,10 @@ impl ShardContext {
 
     /// Whether a produced batch may be proposed now. Otherwise it waits for writes and commits to finish.
     pub(super) fn has_space_to_produce(&self) -> bool {
-        let uncommitted = self.driver.uncommitted_bytes() as u64 + self.memory.proposed_bytes;
+        // A stalled partition accepts no more, and waiting for its commits would stop the others too.
+        let uncommitted = (self.driver.uncommitted_bytes() as u64)
+            .saturating_sub(self.memory.stalled_uncommitted_bytes)
+            + self.memory.proposed_bytes;
         let fits_followers = self.limits.disk_reserve_bytes == 0
             || self.nodes_up.is_empty()
             || uncommitted <= self.reserve_share() / 4;

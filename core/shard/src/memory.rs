@@ -18,6 +18,10 @@
 //! up. If no entry waits for the disk, memory is full of entries that lack a quorum, possibly only because
 //! the other nodes are full too. In that case one entry of any Raft group is accepted beyond the budget. The
 //! next one is accepted only after that entry is on disk.
+//!
+//! **Stalled partitions.** Entries stay in memory until they are committed, so a partition that loses its quorum under load
+//! *pins* memory until it has a quorum again. The other partitions share the rest of the budget, and each role may use half of
+//! it. The next partitions that stall therefore leave some too. A batch that is larger than the rest is rejected.
 
 use chronik_raft::driver::MemoryCapacity;
 
@@ -27,6 +31,25 @@ use super::context::ShardContext;
 /// Leaders are told to resume sending once 1/N of the budget is free, where N is this constant. This avoids a
 /// notification after every batch that is written.
 const RESUME_FRACTION: u64 = 8;
+
+/// Pinned memory is ignored up to 1/N of the budget, where N is this constant.
+const PINNED_IGNORED_FRACTION: u64 = 8;
+
+/// The unpinned memory below which ordinary batches no longer fit.
+const UNPINNED_BYTES_MIN: u64 = 1 << 20;
+
+/// The tails of the partitions that cannot commit, as of the last check, by the role of their replicas here.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PinnedBytes {
+    leader: u64,
+    follower: u64,
+}
+
+impl PinnedBytes {
+    fn total(self) -> u64 {
+        self.leader + self.follower
+    }
+}
 
 /// Memory that the shard's components hold outside the partition tails, and the state of partition file
 /// writes. Each component updates its own fields.
@@ -45,9 +68,33 @@ pub(super) struct MemoryUse {
     pub(super) has_pending_file_writes: bool,
     /// Whether a write to a partition's files found the disk full.
     pub(super) has_disk_full_error: bool,
+    pinned: PinnedBytes,
+    /// The uncommitted bytes of the stalled partitions that this shard leads, as of the last check.
+    pub(super) stalled_uncommitted_bytes: u64,
 }
 
 impl Shard {
+    /// Counts the memory that stalled partitions pin. Called every second.
+    pub(super) fn count_pinned_memory(&mut self) {
+        let (context, mut pinned) = (&self.context, PinnedBytes::default());
+        let stalled = context.partitions.values().filter(|one| {
+            self.is_leaderless(one)
+                || context.needs_lagging_follower(one)
+                || context.needs_hung_disk(one.group)
+        });
+        let mut uncommitted_bytes = 0;
+        for partition in stalled {
+            uncommitted_bytes += context.driver.uncommitted_bytes_of(partition.group) as u64;
+            match context.driver.tail_bytes_of(partition.group) {
+                (bytes, true) => pinned.leader += bytes as u64,
+                (bytes, false) => pinned.follower += bytes as u64,
+            }
+        }
+        let is_ignored = pinned.total() <= context.limits.tail_bytes_max / PINNED_IGNORED_FRACTION;
+        self.context.memory.pinned = if is_ignored { PinnedBytes::default() } else { pinned };
+        self.context.memory.stalled_uncommitted_bytes = uncommitted_bytes;
+    }
+
     /// Returns how far the shard's background writes are behind: 0 while they keep up, and 100 when clients
     /// are about to wait for them.
     #[must_use]
@@ -68,7 +115,11 @@ impl ShardContext {
     pub(super) fn has_capacity(&self, bytes: u64) -> bool {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
         let leader_bytes = self.driver.leader_tail_bytes() as u64 + self.pending_produce_bytes();
-        let fits = in_memory + bytes <= budget && leader_bytes + bytes <= per_role_bytes_max(budget);
+        let leader_bytes = leader_bytes.saturating_sub(self.memory.pinned.leader);
+        // Beside pinned memory, a batch may be larger than the role's part.
+        let is_alone = self.has_pinned_memory() && leader_bytes <= self.per_role_bytes_max() / 4;
+        let fits =
+            in_memory + bytes <= budget && (leader_bytes + bytes <= self.per_role_bytes_max() || is_alone);
         let has_wal_space = self.has_wal_space(bytes);
         if !has_wal_space {
             self.wal.mark_urgent();
@@ -76,10 +127,40 @@ impl ShardContext {
         (fits || self.may_exceed_budget(bytes, in_memory)) && has_wal_space
     }
 
-    /// Returns whether the controller may propose `bytes` more bytes. A WAL that is retained after corruption
-    /// can be freed only by a metadata change, so the controller does not wait for space in that case.
+    /// Returns whether the controller may propose `bytes` more bytes. Pinned memory, and a WAL that is retained after
+    /// corruption, may need a metadata change to be freed, so the controller does not wait for those.
     pub(super) fn has_capacity_for_plan(&self, bytes: u64) -> bool {
-        self.has_capacity(bytes) || (self.wal.is_release_suspended() && !self.wal.disk_is_full())
+        self.has_capacity(bytes)
+            || (self.has_pinned_memory() && self.has_wal_space(bytes))
+            || (self.wal.is_release_suspended() && !self.wal.disk_is_full())
+    }
+
+    fn has_pinned_memory(&self) -> bool {
+        self.memory.pinned.total() > 0
+    }
+
+    fn unpinned_bytes(&self) -> u64 {
+        self.limits.tail_bytes_max.saturating_sub(self.memory.pinned.total())
+    }
+
+    /// Returns whether a batch cannot fit until a stalled partition has a quorum again.
+    pub(super) fn exceeds_unpinned_memory(&self, bytes: u64) -> bool {
+        // The tails of working partitions are never quite empty.
+        let usable_bytes = self.unpinned_bytes() - self.unpinned_bytes() / 8;
+        self.has_pinned_memory()
+            && bytes > usable_bytes
+            && !self.may_exceed_budget(bytes, self.memory.pinned.total())
+    }
+
+    /// Returns whether stalled partitions leave too little memory for the others.
+    pub(super) fn is_memory_exhausted(&self) -> bool {
+        self.exceeds_unpinned_memory(UNPINNED_BYTES_MIN.min(self.limits.tail_bytes_max / 16))
+    }
+
+    /// Returns the memory that either all leader replicas or all follower replicas may use, besides what they pin.
+    fn per_role_bytes_max(&self) -> u64 {
+        let bytes = self.unpinned_bytes();
+        if self.has_pinned_memory() { bytes / 2 } else { bytes - bytes / 4 }
     }
 
     pub(super) fn disk_is_full(&self) -> bool {
@@ -91,8 +172,9 @@ impl ShardContext {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
         let follower_bytes =
             in_memory - self.driver.leader_tail_bytes() as u64 - self.pending_produce_bytes();
+        let follower_bytes = follower_bytes.saturating_sub(self.memory.pinned.follower);
         let free_bytes =
-            budget.saturating_sub(in_memory).min(per_role_bytes_max(budget).saturating_sub(follower_bytes));
+            budget.saturating_sub(in_memory).min(self.per_role_bytes_max().saturating_sub(follower_bytes));
         let space = self.follower_space_bytes();
         let allowed = free_bytes.min(space).min(requested_bytes);
         let mut bytes = allowed;
@@ -126,7 +208,7 @@ impl ShardContext {
     /// Tells paused leaders to resume sending once enough of the budget is free.
     pub(super) fn resume_leaders(&mut self) {
         if self.driver.has_backpressure() {
-            let requested_bytes = self.limits.tail_bytes_max / RESUME_FRACTION;
+            let requested_bytes = (self.unpinned_bytes() / RESUME_FRACTION).max(1);
             let capacity = self.follower_capacity(requested_bytes);
             if capacity.takes_one || capacity.bytes >= requested_bytes {
                 self.driver.clear_backpressure();
@@ -163,9 +245,4 @@ impl ShardContext {
             || self.memory.has_pending_file_writes
             || self.disk_is_full()
     }
-}
-
-/// Returns the part of the budget that either all leader replicas or all follower replicas may use.
-fn per_role_bytes_max(budget: u64) -> u64 {
-    budget - budget / 4
 }

@@ -285,6 +285,7 @@ impl Shard {
         self.health.check(&mut self.context, is_starting);
         self.advance_lost_files();
         self.report_resignations();
+        self.count_pinned_memory();
         self.storage.announce_corruption(&mut self.context);
         self.continue_recovered_replicas();
         self.replication.compare_log_starts(&mut self.context);

@@ -130,10 +130,24 @@ impl Driver {
         self.leader_tail_bytes
     }
 
+    /// Returns one group's part of [`Driver::tail_bytes`], and whether that counts as a leader's. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tail_bytes_of(&self, group: RaftGroupId) -> (usize, bool) {
+        self.group(group).map_or((0, false), |group| (group.memory_usage.bytes, group.memory_usage.is_leader))
+    }
+
     /// Returns the bytes of uncommitted entries that this node has proposed as a leader.
     #[must_use]
     pub fn uncommitted_bytes(&self) -> usize {
         self.uncommitted_bytes
+    }
+
+    /// Returns one group's part of [`Driver::uncommitted_bytes`]. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uncommitted_bytes_of(&self, group: RaftGroupId) -> usize {
+        self.group(group).map_or(0, |group| group.memory_usage.uncommitted_bytes)
     }
 
     /// Returns the bytes of entries that were accepted from leaders but are not in a tail yet.

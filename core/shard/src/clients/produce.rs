@@ -148,7 +148,8 @@ impl ClientRequests {
                 self.stalled.pop_front();
                 continue;
             };
-            if let Some(outcome) = context.rejection_for_stalled_quorum(item.group) {
+            if let Some(outcome) = context.rejection_for_stalled_quorum(item.group, item.records.len() as u64)
+            {
                 context.expect_sequence_gaps(item.group);
                 self.complete_item(context, slice, index, outcome);
                 continue;

@@ -36,12 +36,19 @@ impl ShardContext {
             && !self.driver.is_quorum(group, is_current)
     }
 
-    pub(super) fn rejection_for_stalled_quorum(&self, group: RaftGroupId) -> Option<ProduceOutcome> {
+    /// Returns the outcome of a batch of `bytes` that would wait for its own partition's quorum, or for another's memory.
+    pub(super) fn rejection_for_stalled_quorum(
+        &self,
+        group: RaftGroupId,
+        bytes: u64,
+    ) -> Option<ProduceOutcome> {
         let error = if self.health.is_minority_disk_hung(self.node) || self.needs_hung_disk(group) {
             ErrorCode::KafkaStorageError
         } else if self.partitions.get(&group).is_some_and(|partition| self.needs_lagging_follower(partition))
         {
             ErrorCode::NotEnoughReplicas
+        } else if self.exceeds_unpinned_memory(bytes) {
+            ErrorCode::KafkaStorageError
         } else {
             return None;
         };

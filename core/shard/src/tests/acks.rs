@@ -175,7 +175,7 @@ fn cut_off_replica(cluster: &mut Cluster, node: i32, group: RaftGroupId) {
 }
 
 /// Lets a node have the votes and heartbeats of one group, but no entries.
-fn withhold_entries(cluster: &mut Cluster, node: i32, group: RaftGroupId) {
+pub(super) fn withhold_entries(cluster: &mut Cluster, node: i32, group: RaftGroupId) {
     cluster.drop_filter = Some(Box::new(move |_, to, message| {
         to.0 == node
             && matches!(message, PeerMessage::Raft { group: other, message } if *other == group && !message.entries.is_empty())

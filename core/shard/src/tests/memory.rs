@@ -175,3 +175,74 @@ fn leaders_with_full_memory_still_replicate_from_each_other() {
     assert_eq!(fixture.cluster.read_all(followed, 0).len(), 40);
     assert_eq!(fixture.cluster.read_all(led, 0).len(), 40);
 }
+
+/// Creates a topic with three partitions of one replica each, and returns the one on `node`.
+fn create_partition_on(cluster: &mut Cluster, node: i32) -> RaftGroupId {
+    cluster.create_topic_with_replicas("single", 3, 1, &[]);
+    cluster.advance(100);
+    let groups = [0, 1, 2].map(|index| cluster[node].group("single", index));
+    groups.into_iter().find(|group| cluster.current_leader(*group) == Some(node)).expect("one on each node")
+}
+
+#[test]
+fn partitions_that_stall_under_load_leave_memory_for_the_others_and_for_the_controller() {
+    let limits = ShardLimits { tail_bytes_max: BUDGET_BYTES as u64, ..Setup::default().limits };
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    cluster.create_topic(TOPIC, 2, &[]);
+    let (node, groups) = (1, [0, 1].map(|index| cluster[1].group(TOPIC, index)));
+    let working = create_partition_on(&mut cluster, node);
+    for (index, stalled) in groups.into_iter().enumerate() {
+        cluster.advance(1_000);
+        let leader = cluster.wait_for_leader(stalled);
+        if leader != node {
+            transfer(&mut cluster, leader, stalled, node);
+        }
+        cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
+            PeerMessage::Raft { group, .. } => groups[..=index].contains(group),
+            PeerMessage::Heartbeats(all) => all.iter().any(|(group, _)| groups[..=index].contains(group)),
+            _ => false,
+        }));
+        for _ in 0..40 {
+            cluster.send_produce(node, stalled, large_batch(), Acks::All);
+        }
+        cluster.advance(5_000);
+        assert!(tail_bytes(&cluster, node) > BUDGET_BYTES / 2, "the partition pins memory");
+        for _ in 0..30 {
+            assert_eq!(cluster.produce(node, working, large_batch(), Acks::All).error, ErrorCode::None);
+            assert!(tail_bytes(&cluster, node) <= BUDGET_BYTES);
+        }
+    }
+    let third_of_budget = || batch_of_size(BUDGET_BYTES / 3);
+    assert_eq!(
+        cluster.produce(node, working, third_of_budget(), Acks::All).error,
+        ErrorCode::KafkaStorageError
+    );
+    assert!(cluster[node].shard.context.has_capacity_for_plan(BUDGET_BYTES as u64 / 3));
+    cluster.drop_filter = None;
+    cluster.advance(5_000);
+    assert_eq!(cluster.produce(node, working, third_of_budget(), Acks::All).error, ErrorCode::None);
+}
+
+#[test]
+fn a_partition_that_waits_for_a_follower_does_not_use_up_the_limit_of_uncommitted_bytes() {
+    let limits = ShardLimits { disk_reserve_bytes: 4 << 20, ..Setup::default().limits };
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
+    let working = create_partition_on(&mut cluster, leader);
+    let [behind, current] = cluster.other_running_nodes(leader)[..] else { panic!("two followers") };
+    cluster.kill(behind, true);
+    (0..12).for_each(|_| drop(cluster.produce(leader, group, batch_of_size(400_000), Acks::All)));
+    super::acks::withhold_entries(&mut cluster, behind, group);
+    cluster.restart(behind);
+    cluster.advance(500);
+    cluster[current].hold_wal_writes = true;
+    for _ in 0..4 {
+        cluster.send_produce(leader, group, batch_of_size(400_000), Acks::All);
+    }
+    cluster.advance(10);
+    cluster.kill(current, true);
+    cluster.advance(2_500);
+    assert!(cluster[leader].shard.context.driver.uncommitted_bytes() > 1 << 20, "a quarter of the reserve");
+    assert_eq!(cluster.produce(leader, working, small_batch(), Acks::All).error, ErrorCode::None);
+}
