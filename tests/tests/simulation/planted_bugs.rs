@@ -260,7 +260,7 @@ fn planted_bugs_of_write_caching_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_authorization_are_found() {
-    let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 112)];
+    let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 132)];
     let find = |(bug, first): (Bug, u64)| {
         let plan =
             |seed| RunPlan { has_disk_wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };

@@ -38,6 +38,9 @@ const IDLE_US: u64 = 3_000_000;
 /// Length of the period after `IDLE_US` in which no Raft group may send a message.
 const QUIESCENCE_US: u64 = 3_000_000;
 
+/// Time from the request with which retention confirms its settings to the entry that advances the log start offset.
+const RETENTION_DELAY_US_MAX: u64 = 2_500_000;
+
 /// Progress of the final read.
 #[derive(Debug, Default)]
 pub struct FinalRead {
@@ -49,6 +52,8 @@ pub struct FinalRead {
     raft_messages_sent: u64,
     /// Time at which a Raft log last grew, and the sum of the last indexes of all Raft logs.
     last_log_growth: (u64, u64),
+    /// Time at which the metadata quorum alone woke up, if no log has grown since.
+    metadata_woke_us: Option<u64>,
     /// The bounds and records read from each partition.
     partition_reads: BTreeMap<TopicPartition, (Bounds, Vec<FetchedRecord>)>,
 }
@@ -90,11 +95,18 @@ impl World {
         let ends = ends.sum();
         if self.clients.final_read.last_log_growth.1 != ends || self.has_non_preferred_leader() {
             self.clients.final_read.last_log_growth = (self.now_us(), ends);
+            self.clients.final_read.metadata_woke_us = None;
         }
         let idle_us = self.now_us() - self.clients.final_read.last_log_growth.0;
         let sent = self.network.raft_messages_sent;
         if idle_us < IDLE_US {
             self.clients.final_read.raft_messages_sent = sent;
+        } else if let Some(woke_us) = self.clients.final_read.metadata_woke_us {
+            if self.now_us() > woke_us + RETENTION_DELAY_US_MAX {
+                return Err(format!(
+                    "the metadata quorum woke up at {woke_us} us although the cluster is idle"
+                ));
+            }
         } else if idle_us > IDLE_US + QUIESCENCE_US {
             if self.poll_permissions_check()? {
                 self.phase = Phase::Done;
@@ -105,6 +117,11 @@ impl World {
                 host.shard.partitions().keys().filter(non_quiescent)
             });
             let non_quiescent: BTreeSet<RaftGroupId> = non_quiescent.copied().collect();
+            // Retention has its settings confirmed before it appends. The run fails unless that entry follows.
+            if non_quiescent.iter().eq([&RaftGroupId::METADATA]) {
+                self.clients.final_read.metadata_woke_us = Some(self.now_us());
+                return Ok(());
+            }
             self.lists_all_replicas = true;
             let reported: Vec<String> =
                 non_quiescent.into_iter().take(2).map(|group| self.describe_replicas(group)).collect();
