@@ -3,7 +3,7 @@
 //!
 //! A resignation travels as a [`LeaderEvent`] with [`NOT_LEADING`] or [`ELECTED`] in place of an ISR.
 //!
-//! Invariant: a resignation changes only what clients are told. The last leader and its ISR stay known.
+//! Invariant: the last leader and its ISR stay known. A resignation changes only what clients are told, and lifts throttles.
 
 use chronik_core_metadata::snapshot::SnapshotBuilder;
 use chronik_wal::types::{NodeId, RaftGroupId, Term};
