@@ -15,7 +15,7 @@ use chronik_wal::shard_wal::{PARTITIONS, shard_directory};
 use chronik_wal::types::{RaftGroupId, ShardId};
 
 use crate::metadata::balancer::PartitionKey;
-use crate::metadata::snapshot::Snapshot;
+use crate::metadata::snapshot::{PartitionView, Snapshot, TopicView};
 use crate::metadata::state::MetadataState;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
@@ -100,19 +100,18 @@ pub(super) fn check_partitions_are_mounted(
     Err(IdentityError::Io { what: "use", path: store.data_dir.clone(), source: io::Error::other(reason) })
 }
 
-/// Returns the Raft groups of the partitions whose files this node keeps.
-pub(super) fn kept_groups(snapshot: &Snapshot) -> Vec<RaftGroupId> {
-    let mut groups = Vec::new();
-    for topic in snapshot.topics.values() {
-        for (view, index) in topic.partitions.iter().zip(0..) {
-            if view.replica_on(snapshot.node).is_some()
-                || snapshot.surviving_peer(PartitionKey(topic.id, index)).is_some()
-            {
-                groups.push(view.group);
-            }
-        }
-    }
-    groups
+/// Returns the partitions whose files this node keeps, as a replica or as a copy that a recovery may need.
+pub(super) fn kept_partitions(
+    snapshot: &Snapshot,
+) -> impl Iterator<Item = (&TopicView, i32, &PartitionView)> {
+    let all = snapshot
+        .topics
+        .values()
+        .flat_map(|topic| (0..).zip(&topic.partitions).map(move |(index, view)| (&**topic, index, view)));
+    all.filter(|(topic, index, view)| {
+        view.replica_on(snapshot.node).is_some()
+            || snapshot.surviving_peer(PartitionKey(topic.id, *index)).is_some()
+    })
 }
 
 /// Marks the WALs that are incomplete, as far as that shows without the cluster metadata.
@@ -146,28 +145,24 @@ pub(super) fn check_partitions(
     wals: &mut [Recovered],
 ) -> Result<(), FilesError> {
     let empty_group = RecoveredGroup::default();
-    for topic in snapshot.topics.values() {
-        for (view, index) in topic.partitions.iter().zip(0..) {
-            let wal = &mut wals[usize::from(shard_of(view.group, identity.shards).0)];
-            let assigned = view.replica_on(identity.node);
-            let is_kept =
-                assigned.is_some() || snapshot.surviving_peer(PartitionKey(topic.id, index)).is_some();
-            if !is_kept || wal.damage.reason(view.group).is_some() {
-                continue;
-            }
-            // The files of a joining replica may still be those of its predecessor, and are then set aside.
-            let must_exist = assigned.is_some_and(|replica| !view.adding.contains(&replica));
-            let recovered_group = wal.groups.get(&view.group).or(must_exist.then_some(&empty_group));
-            if let Some(recovered_group) = recovered_group
-                && let Some(evidence) = PartitionLog::find_batch_beyond_wal(
-                    disk,
-                    store,
-                    &partition_identity(topic, index, view.group),
-                    recovered_group,
-                )?
-            {
-                wal.mark_incomplete(evidence);
-            }
+    for (topic, index, view) in kept_partitions(snapshot) {
+        let wal = &mut wals[usize::from(shard_of(view.group, identity.shards).0)];
+        let assigned = view.replica_on(identity.node);
+        if wal.damage.reason(view.group).is_some() {
+            continue;
+        }
+        // The files of a joining replica may still be those of its predecessor, and are then set aside.
+        let must_exist = assigned.is_some_and(|replica| !view.adding.contains(&replica));
+        let recovered_group = wal.groups.get(&view.group).or(must_exist.then_some(&empty_group));
+        if let Some(recovered_group) = recovered_group
+            && let Some(evidence) = PartitionLog::find_batch_beyond_wal(
+                disk,
+                store,
+                &partition_identity(topic, index, view.group),
+                recovered_group,
+            )?
+        {
+            wal.mark_incomplete(evidence);
         }
     }
     Ok(())

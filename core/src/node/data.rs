@@ -24,7 +24,6 @@ use uuid::Uuid;
 use super::completeness::{self, IncompleteWal};
 use super::start::StartError;
 use crate::config::server::Peer;
-use crate::metadata::balancer::PartitionKey;
 use crate::metadata::controller::reassign::replica_count;
 use crate::metadata::freshness::Freshness;
 use crate::metadata::security::CredentialChange;
@@ -153,12 +152,9 @@ fn recover_and_verify(
     let mut builder = SnapshotBuilder::new(setup.node, identity.shards, setup.configs.clone());
     builder.reset(&log.state);
     builder.set_applied_index(log.applied);
-    completeness::check_partitions_are_mounted(
-        disk,
-        &store,
-        &wals,
-        &completeness::kept_groups(builder.current()),
-    )?;
+    let kept_groups =
+        Vec::from_iter(completeness::kept_partitions(builder.current()).map(|(.., view)| view.group));
+    completeness::check_partitions_are_mounted(disk, &store, &wals, &kept_groups)?;
     if let Some(group) = completeness::groups_newer_than_metadata(&log.state, &wals).first() {
         wals[0].mark_incomplete(format!("the replica of Raft group {group} is newer than the metadata log"));
     }
@@ -313,13 +309,8 @@ fn clean_up(
     wals: &[Recovered],
 ) -> Result<(), StartError> {
     let mut local_partitions = BTreeSet::from([metadata_identity()]);
-    for topic in snapshot.topics.values() {
-        let partitions = (0..).zip(&topic.partitions).filter(|(index, view)| {
-            view.replica_on(setup.node).is_some()
-                || snapshot.surviving_peer(PartitionKey(topic.id, *index)).is_some()
-        });
-        local_partitions.extend(partitions.map(|(index, view)| partition_identity(topic, index, view.group)));
-    }
+    let kept = completeness::kept_partitions(snapshot);
+    local_partitions.extend(kept.map(|(topic, index, view)| partition_identity(topic, index, view.group)));
     // If a checkpoint refers to a directory, another topic id in it is corruption, and not a deleted topic's.
     let has_checkpoint = |partition: &&PartitionIdentity| {
         wals.iter()
