@@ -21,12 +21,15 @@
 //!
 //! **Stalled partitions.** Entries stay in memory until they are committed, so a partition that loses its quorum under load
 //! *pins* memory until it has a quorum again. The other partitions share the rest of the budget, and each role may use half of
-//! it. The next partitions that stall therefore leave some too. A batch that is larger than the rest is rejected.
+//! it. The next partitions that stall therefore leave some too. A batch that is larger than the rest is rejected. Once
+//! ordinary batches are, the shard gives up the leadership of its working partitions (`replication/balance.rs`).
 
 use chronik_raft::driver::MemoryCapacity;
+use chronik_wal::types::RaftGroupId;
 
 use super::Shard;
 use super::context::ShardContext;
+use crate::partition::Partition;
 
 /// Leaders are told to resume sending once 1/N of the budget is free, where N is this constant. This avoids a
 /// notification after every batch that is written.
@@ -74,27 +77,6 @@ pub(super) struct MemoryUse {
 }
 
 impl Shard {
-    /// Counts the memory that stalled partitions pin. Called every second.
-    pub(super) fn count_pinned_memory(&mut self) {
-        let (context, mut pinned) = (&self.context, PinnedBytes::default());
-        let stalled = context.partitions.values().filter(|one| {
-            self.is_leaderless(one)
-                || context.needs_lagging_follower(one)
-                || context.needs_hung_disk(one.group)
-        });
-        let mut uncommitted_bytes = 0;
-        for partition in stalled {
-            uncommitted_bytes += context.driver.uncommitted_bytes_of(partition.group) as u64;
-            match context.driver.tail_bytes_of(partition.group) {
-                (bytes, true) => pinned.leader += bytes as u64,
-                (bytes, false) => pinned.follower += bytes as u64,
-            }
-        }
-        let is_ignored = pinned.total() <= context.limits.tail_bytes_max / PINNED_IGNORED_FRACTION;
-        self.context.memory.pinned = if is_ignored { PinnedBytes::default() } else { pinned };
-        self.context.memory.stalled_uncommitted_bytes = uncommitted_bytes;
-    }
-
     /// Returns how far the shard's background writes are behind: 0 while they keep up, and 100 when clients
     /// are about to wait for them.
     #[must_use]
@@ -111,6 +93,34 @@ impl Shard {
 }
 
 impl ShardContext {
+    /// Returns whether this replica has uncommitted entries from a leader whose ISR is no majority. A follower has such
+    /// entries if the partition has four or more voters.
+    pub(super) fn follows_stalled_leader(&self, partition: &Partition) -> bool {
+        let group = partition.group;
+        let is_isr_minority = || {
+            let (view, voters) = (self.partition_view(group)?, self.voter_count(group));
+            let is_follower = view.leader?.node != self.node && view.in_sync.contains(&self.node);
+            Some(is_follower && view.in_sync.len() <= voters / 2)
+        };
+        self.driver.last_index(group).is_some_and(|last| last > partition.applied)
+            && is_isr_minority() == Some(true)
+    }
+
+    /// Counts the memory that the partitions which cannot commit pin. Called every second.
+    pub(super) fn count_pinned_memory(&mut self, stalled: &[RaftGroupId]) {
+        let (mut pinned, mut uncommitted_bytes) = (PinnedBytes::default(), 0);
+        for &group in stalled {
+            uncommitted_bytes += self.driver.uncommitted_bytes_of(group) as u64;
+            match self.driver.tail_bytes_of(group) {
+                (bytes, true) => pinned.leader += bytes as u64,
+                (bytes, false) => pinned.follower += bytes as u64,
+            }
+        }
+        let is_ignored = pinned.total() <= self.limits.tail_bytes_max / PINNED_IGNORED_FRACTION;
+        self.memory.pinned = if is_ignored { PinnedBytes::default() } else { pinned };
+        self.memory.stalled_uncommitted_bytes = uncommitted_bytes;
+    }
+
     /// Returns whether `bytes` more bytes may be proposed.
     pub(super) fn has_capacity(&self, bytes: u64) -> bool {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
@@ -128,10 +138,15 @@ impl ShardContext {
     }
 
     /// Returns whether the controller may propose `bytes` more bytes. Pinned memory, and a WAL that is retained after
-    /// corruption, may need a metadata change to be freed, so the controller does not wait for those.
+    /// corruption, may need a metadata change to be freed, so the controller does not wait for those. Beside pinned memory,
+    /// it exceeds the budget by at most a quarter and one plan.
     pub(super) fn has_capacity_for_plan(&self, bytes: u64) -> bool {
+        let metadata_bytes =
+            || self.driver.tail_bytes_of(RaftGroupId::METADATA).0 as u64 + self.memory.proposed_bytes;
         self.has_capacity(bytes)
-            || (self.has_pinned_memory() && self.has_wal_space(bytes))
+            || (self.has_pinned_memory()
+                && metadata_bytes() <= self.limits.tail_bytes_max / 4
+                && self.has_wal_space(bytes))
             || (self.wal.is_release_suspended() && !self.wal.disk_is_full())
     }
 

@@ -365,7 +365,9 @@ impl Shard {
             match self.context.driver.leadership(*group) {
                 Some(Leadership::Leader { .. }) => {
                     totals.leaders += 1;
-                    totals.offline += usize::from(self.context.needs_lagging_follower(partition));
+                    let context = &self.context;
+                    totals.offline +=
+                        usize::from(context.is_quorum_stalled(partition) || context.is_memory_exhausted());
                     totals.open_in_partitions += partition.producers.open_transaction_count();
                     totals.moving += usize::from(self.is_reassigning(partition));
                     let in_sync = self.isr_of(partition);

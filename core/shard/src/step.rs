@@ -272,6 +272,23 @@ impl Shard {
         waits.into_iter().for_each(|wait| self.request_metadata(wait));
     }
 
+    /// Finds the partitions that cannot commit, and keeps them from holding up clients and the other partitions.
+    fn check_offline_partitions(&mut self) {
+        let (mut leaderless, mut stalled, mut followed) = (Vec::new(), Vec::new(), Vec::new());
+        for partition in self.context.partitions.values() {
+            if self.is_leaderless(partition) {
+                leaderless.push(partition.group);
+            } else if self.context.is_quorum_stalled(partition) {
+                stalled.push(partition.group);
+            } else if self.context.follows_stalled_leader(partition) {
+                followed.push(partition.group);
+            }
+        }
+        self.report_resignations(&leaderless);
+        self.clients.fail_waiters_of(&mut self.context, &stalled);
+        self.context.count_pinned_memory(&[leaderless, stalled, followed].concat());
+    }
+
     /// Runs the tasks that are due every second, regardless of activity.
     fn run_periodic_tasks(&mut self) {
         let now_ms = self.context.now.mono_ms;
@@ -280,12 +297,10 @@ impl Shard {
         if self.health.disk.is_long_stalled() {
             self.clients.fail_produces_if_disk_hung(&mut self.context);
         }
-        self.clients.fail_waiters_of_stalled_quorums(&mut self.context);
         let is_starting = self.controller.as_ref().is_some_and(|host| host.is_starting(self.context.node));
         self.health.check(&mut self.context, is_starting);
         self.advance_lost_files();
-        self.report_resignations();
-        self.count_pinned_memory();
+        self.check_offline_partitions();
         self.storage.announce_corruption(&mut self.context);
         self.continue_recovered_replicas();
         self.replication.compare_log_starts(&mut self.context);

@@ -468,7 +468,7 @@ fn cluster(families: &mut Families, view: &NodeView, replies: &Replies) {
         ("chronik_leaders", "Partitions led by this node.", |t| t.leaders),
         (
             "chronik_offline_partitions",
-            "Replicas on this node that are corrupt, have no leader, or lead a partition whose quorum needs a follower that is far behind.",
+            "Replicas on this node that are corrupt, have no leader, or lead a partition that rejects records because of a hung disk, a follower that is far behind or a lack of memory.",
             |t| t.offline,
         ),
         (

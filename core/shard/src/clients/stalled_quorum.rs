@@ -6,7 +6,7 @@
 //! Invariant: clients retry each of these errors.
 
 use chronik_net_codec::ErrorCode;
-use chronik_wal::types::RaftGroupId;
+use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::ClientRequests;
 use crate::context::ShardContext;
@@ -24,16 +24,25 @@ impl ShardContext {
     /// heartbeats keep the leader in office.
     pub(crate) fn needs_lagging_follower(&self, partition: &Partition) -> bool {
         let (group, isr) = (partition.group, &partition.in_sync);
-        let is_reachable =
-            |peer| self.node_of(group, peer) == Some(self.node) || self.reachable_node(group, peer).is_some();
+        // An unreachable follower stays in the ISR for some seconds, but commits nothing.
+        let is_up = |node: &NodeId| *node == self.node || self.nodes_up.contains(node);
+        let reachable_node = |peer| {
+            self.reachable_node(group, peer).or(self.node_of(group, peer).filter(|node| *node == self.node))
+        };
         let is_current = |peer| {
-            self.node_of(group, peer).is_some_and(|node| isr.nodes().contains(&node))
-                || self.driver.is_caught_up(group, peer)
+            reachable_node(peer)
+                .is_some_and(|node| isr.nodes().contains(&node) || self.driver.is_caught_up(group, peer))
         };
         // Only a leader has an ISR.
-        (1..=isr.voter_count / 2).contains(&isr.count())
-            && self.driver.is_quorum(group, is_reachable)
+        (1..isr.voter_count).contains(&isr.count())
+            && isr.nodes().iter().filter(|node| is_up(node)).count() <= isr.voter_count / 2
+            && self.driver.is_quorum(group, |peer| reachable_node(peer).is_some())
             && !self.driver.is_quorum(group, is_current)
+    }
+
+    /// Returns whether a partition's leader stays in office although it cannot commit.
+    pub(crate) fn is_quorum_stalled(&self, partition: &Partition) -> bool {
+        self.needs_hung_disk(partition.group) || self.needs_lagging_follower(partition)
     }
 
     /// Returns the outcome of a batch of `bytes` that would wait for its own partition's quorum, or for another's memory.
@@ -67,16 +76,10 @@ impl ClientRequests {
     }
 
     /// Ends the wait of the proposed batches that cannot be committed for now. Called every second.
-    pub(crate) fn fail_waiters_of_stalled_quorums(&mut self, context: &mut ShardContext) {
-        if self.produces.is_empty() {
-            return;
-        }
-        let blocked_partitions = context.partitions.values().filter(|partition| {
-            !partition.waiters.is_empty()
-                && (context.needs_hung_disk(partition.group) || context.needs_lagging_follower(partition))
-        });
+    pub(crate) fn fail_waiters_of(&mut self, context: &mut ShardContext, stalled: &[RaftGroupId]) {
+        let partitions = stalled.iter().filter_map(|group| context.partitions.get(group));
         let waiting: Vec<WaiterKind> =
-            blocked_partitions.flat_map(|partition| &partition.waiters).map(|waiter| waiter.who).collect();
+            partitions.flat_map(|partition| &partition.waiters).map(|waiter| waiter.who).collect();
         for waiting_request in waiting {
             if let WaiterKind::Produce { slice, item, .. } = waiting_request {
                 self.complete_item(

@@ -34,11 +34,10 @@ pub(super) fn apply(event: &LeaderEvent, builder: &mut SnapshotBuilder) {
 
 impl Shard {
     /// Reports the replicas that other nodes may wrongly take for leaders. Called every second.
-    pub(crate) fn report_resignations(&mut self) {
+    pub(crate) fn report_resignations(&mut self, leaderless: &[RaftGroupId]) {
         let context = &self.context;
-        let leaderless = context.partitions.values().filter(|partition| self.is_leaderless(partition));
         let leaderless =
-            leaderless.filter_map(|one| Some((one.group, context.driver.leadership(one.group)?.term())));
+            leaderless.iter().filter_map(|group| Some((*group, context.driver.leadership(*group)?.term())));
         let corrupt = context.corrupt.keys().map(|group| (*group, Term(u64::MAX)));
         let resignation = |(group, term): (RaftGroupId, Term)| {
             let key = context.partition_keys.get(&group)?;

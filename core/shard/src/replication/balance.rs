@@ -1,5 +1,5 @@
 //! Returns leadership to preferred replicas, and gives it up while this node is impaired or accepts no clients
-//! (`fitness/`). Each shard does so for the partitions that it leads.
+//! (`fitness/`), or while this shard has no memory for records. Each shard does so for the partitions that it leads.
 //!
 //! A check runs every `leader.imbalance.check.interval.seconds`. It examines only the partitions whose
 //! preferred replica is on another node, so it costs nothing in a balanced cluster. Many transfers run
@@ -115,7 +115,8 @@ impl Replication {
             context.health.of(context.node).impairment.filter(|_| !is_planted(Bug::ImpairedLeaderStays));
         let is_starting = context.health.of(context.node).is_starting
             && now_ms >= *balance.starting_since_ms.get_or_insert(now_ms) + STARTING_MS;
-        if (impairment.is_some() || is_starting) && balance.to_check.is_empty() {
+        let is_unavailable = is_starting || context.is_memory_exhausted();
+        if (impairment.is_some() || is_unavailable) && balance.to_check.is_empty() {
             balance.to_check = context.partitions.keys().rev().copied().collect();
         }
         if context.is_serving() && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
@@ -138,7 +139,7 @@ impl Replication {
         {
             match impairment {
                 Some(impairment) => self.transfer_from_impaired(context, group, impairment),
-                None if is_starting => self.transfer_from_starting(context, group),
+                None if is_unavailable => self.transfer_from_unavailable(context, group),
                 None => self.transfer_to_preferred(context, group),
             }
         }
@@ -187,9 +188,12 @@ impl Replication {
         }
     }
 
-    /// Transfers leadership to a node that accepts clients. This one cannot register while there is no active controller.
-    fn transfer_from_starting(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if group == RaftGroupId::METADATA || context.leader_term(group).is_err() {
+    /// Transfers leadership to a node that accepts clients. This one may be unable to for long: it cannot register while
+    /// there is no active controller, and offline partitions may fill its memory.
+    fn transfer_from_unavailable(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let can_commit =
+            context.leader_partition(group).is_ok_and(|(one, _)| !context.is_quorum_stalled(one));
+        if group == RaftGroupId::METADATA || !can_commit || context.leader_term(group).is_err() {
             return;
         }
         self.refresh_isr(context, group);

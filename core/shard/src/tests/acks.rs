@@ -207,6 +207,21 @@ fn no_batch_waits_for_a_follower_that_is_far_behind() {
 }
 
 #[test]
+fn no_batch_waits_for_an_unreachable_follower_to_leave_the_isr() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    let [behind, current] = cluster.other_running_nodes(leader)[..] else { panic!("two followers") };
+    cluster.kill(behind, true);
+    (0..12).for_each(|_| drop(cluster.produce(leader, group, batch_of_size(400_000), Acks::All)));
+    withhold_entries(&mut cluster, behind, group);
+    cluster.restart(behind);
+    cluster.advance(500);
+    cluster.kill(current, false);
+    cluster.notify_node_down(NodeId(current), false);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::NotEnoughReplicas);
+    assert!(cluster.isr(leader, group).contains(&current));
+}
+
+#[test]
 fn a_partition_is_offline_while_its_new_leader_waits_for_a_follower() {
     let (mut cluster, group, former) = Cluster::with_topic();
     let [behind, next] = cluster.other_running_nodes(former)[..] else { panic!("two followers") };

@@ -80,8 +80,12 @@ impl Cluster {
 
     /// Like [`Cluster::with_setup`], but returns before any node has run.
     pub(crate) fn start(setup: &Setup) -> Self {
+        Self::start_nodes(setup, 3)
+    }
+
+    pub(crate) fn start_nodes(setup: &Setup, node_count: i32) -> Self {
         let now = Now { mono_ms: 1_000_000, wall_ms: WALL_MS };
-        let node_ids: Vec<NodeId> = (1..=3).map(NodeId).collect();
+        let node_ids: Vec<NodeId> = (1..=node_count).map(NodeId).collect();
         let start = |node: &NodeId| {
             let setup = Setup { node: *node, initial_voters: node_ids.clone(), ..setup.clone() };
             let seed = node.0 as u64;

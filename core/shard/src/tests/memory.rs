@@ -224,6 +224,74 @@ fn partitions_that_stall_under_load_leave_memory_for_the_others_and_for_the_cont
 }
 
 #[test]
+fn a_follower_counts_the_entries_that_its_leader_cannot_commit_as_pinned() {
+    let limits = ShardLimits { tail_bytes_max: BUDGET_BYTES as u64, ..Setup::default().limits };
+    let mut cluster = Cluster::start_nodes(&Setup { limits, ..Setup::default() }, 5);
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 4, &[]);
+    cluster.advance(500);
+    let leader = cluster.wait_for_leader(group);
+    let followers = Vec::from_iter(cluster.isr(leader, group).into_iter().filter(|node| *node != leader));
+    let [behind, failing, follower] = followers[..] else { panic!("three followers") };
+    cluster.kill(behind, true);
+    (0..60).for_each(|_| drop(cluster.produce(leader, group, large_batch(), Acks::All)));
+    super::acks::withhold_entries(&mut cluster, behind, group);
+    cluster.restart(behind);
+    cluster.advance(2_000);
+    let is_pinned = |cluster: &Cluster| {
+        cluster[follower].shard.context.exceeds_unpinned_memory(BUDGET_BYTES as u64 * 2 / 5)
+    };
+    assert!(!is_pinned(&cluster));
+    cluster[failing].hold_wal_writes = true;
+    for _ in 0..17 {
+        cluster.send_produce(leader, group, large_batch(), Acks::All);
+    }
+    cluster.advance(100);
+    cluster.kill(failing, true);
+    cluster.wait_until("the follower counts its entries", is_pinned);
+    assert_eq!(cluster.current_leader(group), Some(leader));
+    cluster.drop_filter = None;
+    cluster.wait_until("the entries are committed", |cluster| !is_pinned(cluster));
+}
+
+#[test]
+fn a_shard_whose_memory_is_pinned_gives_up_its_working_partitions() {
+    const STALLED_COUNT: usize = 7;
+    let limits = ShardLimits { tail_bytes_max: BUDGET_BYTES as u64, ..Setup::default().limits };
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    cluster.create_topic(TOPIC, STALLED_COUNT as i32 + 1, &[]);
+    let groups: [RaftGroupId; STALLED_COUNT + 1] =
+        std::array::from_fn(|index| cluster[1].group(TOPIC, index as i32));
+    // The working partition is on its preferred replica, so that nothing else moves it.
+    let working = groups[STALLED_COUNT];
+    let node = cluster.wait_for_leader(working);
+    for (index, stalled) in groups.into_iter().enumerate().take(STALLED_COUNT) {
+        if cluster[node].shard.context.is_memory_exhausted() {
+            break;
+        }
+        assert_eq!(cluster.current_leader(working), Some(node));
+        let leader = cluster.wait_for_leader(stalled);
+        if leader != node {
+            transfer(&mut cluster, leader, stalled, node);
+        }
+        cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
+            PeerMessage::Raft { group, .. } => groups[..=index].contains(group),
+            PeerMessage::Heartbeats(all) => all.iter().any(|(group, _)| groups[..=index].contains(group)),
+            _ => false,
+        }));
+        for _ in 0..40 {
+            cluster.send_produce(node, stalled, large_batch(), Acks::All);
+        }
+        cluster.advance(5_000);
+    }
+    assert!(cluster[node].shard.context.is_memory_exhausted());
+    cluster.wait_until("another node leads", |cluster| {
+        cluster.current_leader(working).is_some_and(|leader| leader != node)
+    });
+    let leader = cluster.wait_for_leader(working);
+    assert_eq!(cluster.produce(leader, working, batch_of_size(30_000), Acks::All).error, ErrorCode::None);
+}
+
+#[test]
 fn a_partition_that_waits_for_a_follower_does_not_use_up_the_limit_of_uncommitted_bytes() {
     let limits = ShardLimits { disk_reserve_bytes: 4 << 20, ..Setup::default().limits };
     let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
