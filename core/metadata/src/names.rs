@@ -5,7 +5,7 @@ pub use chronik_net_codec::CLUSTER_METADATA;
 use thiserror::Error;
 
 /// The topic of committed offsets.
-pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
+pub const CONSUMER_OFFSETS: &str = chronik_net_codec::CONSUMER_OFFSETS;
 /// The topic of transaction state.
 pub const TRANSACTION_STATE: &str = "__transaction_state";
 /// The topic of share group state.

@@ -260,7 +260,8 @@ impl ShardContext {
     }
 
     /// Returns the leader according to Raft or the metadata snapshot, or `None` if the last known leader is
-    /// this node.
+    /// this node or has resigned. Unlike Metadata, it names a leader whose majority seems to be down: this node may
+    /// be the one that is cut off.
     pub(super) fn leader_hint(&self, group: RaftGroupId) -> Option<LeaderHint> {
         if let Some(Leadership::Follower { leader, term }) = self.driver.leadership(group)
             && let Some(node) = self.node_of(group, leader)
@@ -268,7 +269,8 @@ impl ShardContext {
             return Some(LeaderHint { node, epoch: term.leader_epoch() });
         }
         let leader = self.partition_view(group)?.leader?;
-        (leader.node != self.node).then_some(LeaderHint { node: leader.node, epoch: leader.epoch })
+        let may_lead = leader.node != self.node && !self.snapshot.has_resigned(group, leader);
+        may_lead.then_some(LeaderHint { node: leader.node, epoch: leader.epoch })
     }
 
     /// Returns the error code for a partition that this shard does not have. Clients look for another leader only if

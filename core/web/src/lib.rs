@@ -214,6 +214,7 @@ impl State {
                 Err(error) => failure = Some(error),
             }
         }
+        page_request.check_metadata();
         let page = (route.page)(&mut page_request).unwrap_or_else(|error| {
             page_request.failure = Some(error);
             Page::failed()

@@ -87,6 +87,8 @@ pub(super) struct PageRequest<'a> {
     pub(super) is_read_only: bool,
     /// Sentences that say what is missing from the page.
     pub(super) warnings: BTreeSet<String>,
+    /// Whether the console's node has failed to catch up with the active controller.
+    pub(super) is_outdated: bool,
     /// The reason why the page's form has failed. The rest of the page is still shown.
     pub(super) failure: Option<PageError>,
     /// The name and content of a file that is sent instead of the page.
@@ -125,6 +127,7 @@ impl<'a> PageRequest<'a> {
             token: state.sessions.token(&user.token_subject()),
             is_read_only: state.config.is_read_only,
             warnings: BTreeSet::new(),
+            is_outdated: false,
             failure: None,
             download: None,
             subject_acls: SubjectAcls::new(access),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use chronik_net_client::client::current_node::{is_current, with_timeout};
 use chronik_net_client::coordinator::TopicPartition;
 use chronik_net_client::requests::{all_topics, topic_name};
 use chronik_net_codec::messages::describe_cluster_response::DescribeClusterBroker;
@@ -24,6 +25,9 @@ use super::page_request::{PageError, PageRequest};
 /// The timestamps with which ListOffsets returns the start and the end of a partition.
 pub(super) const EARLIEST: i64 = -2;
 pub(super) const LATEST: i64 = -1;
+
+/// Time that the console's node has to catch up with the active controller. Each page of a cut-off node waits that long.
+const CATCH_UP_TIMEOUT_MS: u16 = 1_000;
 
 /// A topic with its partitions, from a Metadata response.
 pub(super) type Topic = MetadataResponseTopic;
@@ -75,6 +79,19 @@ impl PageRequest<'_> {
 
     pub(super) fn warn_incomplete(&mut self, reason: &str) {
         self.warnings.insert(format!("This page is incomplete: {reason}."));
+    }
+
+    /// Lets the console's node catch up with the active controller, and warns if it cannot. An error is left to the page's
+    /// own requests.
+    pub(super) fn check_metadata(&mut self) {
+        let request = with_timeout(&DescribeClusterRequest::default(), CATCH_UP_TIMEOUT_MS);
+        let response = self.send::<_, DescribeClusterResponse>(ApiKey::DescribeCluster, &request);
+        self.is_outdated = response.is_ok_and(|response| !is_current(&response));
+        if self.is_outdated {
+            let warning = "This page may be outdated, because this node does not reach an active controller. Try the console \
+                           of another node, or run `cluster health`.";
+            self.warnings.insert(warning.to_owned());
+        }
     }
 
     /// Returns the nodes, and warns about those that are down.

@@ -1,9 +1,11 @@
 //! Connection settings of a client: bootstrap addresses, TLS and SASL, read from client properties in the
 //! format of Kafka's tools.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use chronik_security::client::{ClientSecurity, SaslCredentials, TokenSource, property};
 use chronik_security::tls::client_config_from_security;
@@ -11,10 +13,15 @@ use chronik_text::file::{self, Latin1};
 use rustls::ClientConfig;
 
 use crate::Error;
+use crate::client::Deadline;
 use crate::transport::{Tunnel, host_of};
 
 /// The Kafka address of a node with the default configuration.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
+
+/// Time after a command's deadline in which responses are still awaited, because they say what is unfinished. It exceeds the
+/// shortest timeout of a request.
+const GRACE_TIME: Duration = Duration::from_secs(3);
 
 /// Connection settings for a cluster. Cheap to clone. Does not implement `Debug`, because the TLS
 /// configuration holds a private key.
@@ -31,6 +38,8 @@ pub struct ConnectionSettings {
     pub hints: ErrorHints,
     /// If set, all requests go through this tunnel, and the client opens no socket.
     pub(crate) tunnel: Option<Arc<dyn Tunnel>>,
+    /// If set, no request is sent and no response is awaited after this time.
+    cutoff: Option<Deadline>,
 }
 
 impl ConnectionSettings {
@@ -69,6 +78,7 @@ impl ConnectionSettings {
             token_source: tokens.map(Arc::new),
             hints: ErrorHints::default(),
             tunnel: None,
+            cutoff: None,
         })
     }
 
@@ -82,6 +92,7 @@ impl ConnectionSettings {
             token_source: None,
             hints: ErrorHints::default(),
             tunnel: None,
+            cutoff: None,
         }
     }
 
@@ -96,6 +107,30 @@ impl ConnectionSettings {
     /// If the properties are invalid.
     pub fn from_properties(bootstrap: &str, properties: &str) -> Result<Self, Error> {
         Self::from_text(Some(bootstrap), None, properties)
+    }
+
+    /// Makes every connection with these settings give up shortly after a command's deadline. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_deadline(self, deadline: Deadline) -> Self {
+        Self { cutoff: Some(Deadline::after(deadline.time_left() + GRACE_TIME)), ..self }
+    }
+
+    /// Returns whether the connections have given up, as [`Self::with_deadline`] describes. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        self.time_to_cutoff().is_err()
+    }
+
+    /// Returns the time until the connections give up, if they do. After that, fails like a read that has timed out.
+    pub(crate) fn time_to_cutoff(&self) -> io::Result<Option<Duration>> {
+        match self.cutoff.map(Deadline::time_left) {
+            Some(time_left) if time_left.is_zero() => {
+                Err(io::Error::new(io::ErrorKind::WouldBlock, "timed out (--timeout)"))
+            }
+            time_left => Ok(time_left),
+        }
     }
 
     /// Returns any other property of the properties file.

@@ -76,7 +76,10 @@ impl Connection {
                 address.strip_prefix(TUNNEL_ADDRESS_PREFIX).and_then(|id| id.parse().ok()),
             ),
             None => {
-                Channel::Socket(Transport::open(connect(address)?, host_of(address), access.tls.as_ref())?)
+                access.time_to_cutoff()?;
+                let stream = connect(address)?;
+                shorten_timeouts(&stream, access)?;
+                Channel::Socket(Transport::open(stream, host_of(address), access.tls.as_ref())?)
             }
         };
         let mut connection = Self {
@@ -204,6 +207,11 @@ impl Connection {
         request: &[u8],
         access: &ConnectionSettings,
     ) -> io::Result<Bytes> {
+        let stream = match &*transport {
+            Transport::Plain(stream) => stream,
+            Transport::Tls(stream) => &stream.sock,
+        };
+        shorten_timeouts(stream, access)?;
         transport.write_all(request)?;
         transport.flush()?;
         let mut length = [0; 4];
@@ -240,6 +248,17 @@ pub fn connect(address: &str) -> io::Result<TcpStream> {
         }
     }
     Err(last_error)
+}
+
+/// Makes the next reads and writes end by the cutoff of the settings, if they have one.
+fn shorten_timeouts(stream: &TcpStream, access: &ConnectionSettings) -> io::Result<()> {
+    if let Some(time_left) = access.time_to_cutoff()?.filter(|time_left| *time_left < RESPONSE_TIMEOUT) {
+        // The kernel counts in ticks, and a timeout before the cutoff would look like a failure of the node.
+        let timeout = Some(time_left + Duration::from_millis(20));
+        stream.set_read_timeout(timeout)?;
+        stream.set_write_timeout(timeout)?;
+    }
+    Ok(())
 }
 
 fn invalid_data_error(error: impl ToString) -> io::Error {

@@ -97,5 +97,9 @@ pub use uuid::Uuid;
 /// The metadata log's own directory; never a topic.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
 
+/// The topic of committed offsets, whose partition leaders coordinate the groups. Internal.
+#[doc(hidden)]
+pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
+
 #[doc(hidden)]
 pub use crate::former::root::*;

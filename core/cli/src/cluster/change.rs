@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::time::Duration;
 
 use chronik_net_client::client::{Client, Deadline};
 use chronik_net_client::error::{error_name, error_text};
@@ -37,7 +36,7 @@ use super::{Failure, Outcome, print_warning};
 const REASSIGNMENT_BATCH_SIZE: usize = 50;
 /// Replication factor of internal topics, once the cluster has that many nodes.
 const INTERNAL_REPLICATION_FACTOR: usize = 3;
-/// Timeout of a single change request, in milliseconds.
+/// Longest timeout of a single change request, in milliseconds.
 const REQUEST_TIMEOUT_MS: i32 = 30_000;
 /// Maximum number of moves listed individually.
 const LISTED_REASSIGNMENTS_MAX: usize = 100;
@@ -49,9 +48,9 @@ pub(crate) struct ClusterAdmin {
 }
 
 impl ClusterAdmin {
-    /// Creates a change that uses `client` and times out after `timeout_secs`.
-    pub(crate) fn new(client: Client, timeout_secs: u64) -> Self {
-        Self { client, deadline: Deadline::after(Duration::from_secs(timeout_secs)) }
+    /// Creates a change that uses `client` and times out at `deadline`.
+    pub(crate) fn new(client: Client, deadline: Deadline) -> Self {
+        Self { client, deadline }
     }
 
     /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
@@ -114,7 +113,7 @@ impl ClusterAdmin {
     /// partitions are assigned to it.
     fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
         let mark = tags::encode_draining_flag(node, draining);
-        let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(REQUEST_TIMEOUT_MS);
+        let request = AlterPartitionReassignmentsRequest::default();
         self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark)).map(drop)
     }
 
@@ -255,7 +254,11 @@ impl ClusterAdmin {
     fn read_current_view(&mut self) -> Result<CheckedView, Failure> {
         let mut is_first = true;
         loop {
-            let checked = CheckedView::read(&mut self.client)?;
+            let checked = match CheckedView::read(&mut self.client) {
+                // Without an active controller, a read takes several seconds.
+                Err(Failure::NotInTime(_)) if !is_first => break,
+                result => result?,
+            };
             // Without the reassignments, the old and new replicas of a move would all seem to stay.
             if checked.view.is_denied {
                 return Err(Failure::Refused(DESCRIBE_DENIED_MESSAGE.to_owned()));
@@ -264,14 +267,15 @@ impl ClusterAdmin {
                 return Ok(checked);
             }
             if !self.deadline.wait_for_next_poll() {
-                return Err(Failure::NotInTime(format!(
-                    "{OUTDATED_MESSAGE}; timed out (--timeout), start a majority of the nodes and run the command again"
-                )));
+                break;
             }
             if std::mem::take(&mut is_first) {
                 print_progress("waiting for a node that reaches the active controller");
             }
         }
+        Err(Failure::NotInTime(format!(
+            "{OUTDATED_MESSAGE}; timed out (--timeout), start a majority of the nodes and run the command again"
+        )))
     }
 
     fn wait_until(
@@ -307,11 +311,11 @@ impl ClusterAdmin {
     fn make_voter(&mut self, node: i32) -> Result<(), Failure> {
         let view = self.read_view()?;
         if view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
-            let request = AddRaftVoterRequest::default()
+            let mut request = AddRaftVoterRequest::default()
                 .with_cluster_id(Some(StrBytes::from_string(view.cluster_id)))
-                .with_timeout_ms(REQUEST_TIMEOUT_MS)
                 .with_voter_id(node);
             loop {
+                request.timeout_ms = self.deadline.request_timeout_ms(REQUEST_TIMEOUT_MS);
                 let response: AddRaftVoterResponse = self.client.send(ApiKey::AddRaftVoter, &request)?;
                 let is_already_voter = response.error_code == ResponseError::DuplicateVoter.code();
                 if response.error_code == 0 || is_already_voter {
@@ -429,9 +433,7 @@ impl ClusterAdmin {
         let topics = topics.into_iter().map(|(topic, partitions)| {
             ReassignableTopic::default().with_name(topic_name(topic)).with_partitions(partitions)
         });
-        let request = AlterPartitionReassignmentsRequest::default()
-            .with_timeout_ms(REQUEST_TIMEOUT_MS)
-            .with_topics(topics.collect());
+        let request = AlterPartitionReassignmentsRequest::default().with_topics(topics.collect());
         loop {
             let postponed = self.send_reassignment(&request)?;
             match postponed.first() {
@@ -456,8 +458,10 @@ impl ClusterAdmin {
         request: &AlterPartitionReassignmentsRequest,
     ) -> Result<Vec<(String, i32)>, Failure> {
         loop {
+            let attempt =
+                request.clone().with_timeout_ms(self.deadline.request_timeout_ms(REQUEST_TIMEOUT_MS));
             let response: AlterPartitionReassignmentsResponse =
-                self.client.send(ApiKey::AlterPartitionReassignments, request)?;
+                self.client.send(ApiKey::AlterPartitionReassignments, &attempt)?;
             if response.error_code != 0 {
                 self.backoff_or_fail(response.error_code, response.error_message.as_ref())?;
                 continue;
@@ -530,7 +534,7 @@ impl ClusterAdmin {
             TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(partitions)
         });
         let request = ElectLeadersRequest::default()
-            .with_timeout_ms(REQUEST_TIMEOUT_MS)
+            .with_timeout_ms(self.deadline.request_timeout_ms(REQUEST_TIMEOUT_MS))
             .with_topic_partitions(Some(topics.collect()));
         let response: ElectLeadersResponse = self.client.send(ApiKey::ElectLeaders, &request)?;
         if response.error_code == ResponseError::ClusterAuthorizationFailed.code() {

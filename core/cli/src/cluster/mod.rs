@@ -33,6 +33,7 @@ pub(crate) mod waiting;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use chronik_core_config::cli::{ClusterArgs, ClusterCommand, RecoverArgs, RestoreArgs};
 use chronik_net_client::access::ConnectionSettings;
@@ -126,7 +127,11 @@ pub fn run(
     let outcome = match &args.command {
         ClusterCommand::Recover(arguments) => recover(arguments),
         ClusterCommand::Restore(arguments) => restore(args, arguments),
-        _ => execute(args),
+        _ => {
+            let deadline = Deadline::after(Duration::from_secs(args.timeout));
+            access::from_args(&args.client)
+                .and_then(|access| execute(args, &access.with_deadline(deadline), deadline))
+        }
     };
     print_outcome(args.client.json, outcome)
 }
@@ -135,19 +140,23 @@ pub fn run(
 #[doc(hidden)]
 #[must_use]
 pub fn wait_for_health(args: &ClusterArgs) -> ExitCode {
-    // Bad flags and files are reported at once.
-    if let Err(failure) = access::from_args(&args.client) {
-        return print_outcome(args.client.json, Err(failure));
-    }
-    let deadline = Deadline::after(std::time::Duration::from_secs(args.timeout));
-    let mut is_first = true;
+    let deadline = Deadline::after(Duration::from_secs(args.timeout));
+    let access = match access::from_args(&args.client) {
+        Ok(access) => access.with_deadline(deadline),
+        Err(failure) => return print_outcome(args.client.json, Err(failure)),
+    };
+    let mut previous = None;
     loop {
-        let result = execute(args);
+        let result = execute(args, &access, deadline);
+        // A check that the timeout has cut short says less than the one before it.
+        if let Some(complete) = previous.take_if(|_| access.is_overdue()) {
+            return print_outcome(args.client.json, complete);
+        }
         let is_final = matches!(result, Ok(Outcome { is_ok: true, .. }) | Err(Failure::Refused(_)));
         if is_final || !deadline.wait_for_next_poll() {
             return print_outcome(args.client.json, result);
         }
-        if std::mem::take(&mut is_first) {
+        if previous.replace(result).is_none() {
             print_progress("waiting until the cluster is healthy");
         }
     }
@@ -197,18 +206,27 @@ pub(crate) fn ignore_broken_pipe(error: io::Error) -> io::Result<()> {
     }
 }
 
-fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
-    let access = access::from_args(&args.client)?;
-    let mut client = Client::new(&access);
+fn execute(args: &ClusterArgs, access: &ConnectionSettings, deadline: Deadline) -> Result<Outcome, Failure> {
+    let mut client = Client::new(access);
     let outcome = match args.command {
         // It queries every node, and reports a bootstrap node that is cut off.
-        ClusterCommand::Health => View::read(&mut client).map(|view| Ok(check_health(view, &access))),
-        _ => CheckedView::read(&mut client).map(|checked| execute_on(args, client, checked)),
+        ClusterCommand::Health => View::read(&mut client).map(|view| Ok(check_health(view, access))),
+        _ => CheckedView::read(&mut client).map(|checked| execute_on(args, client, checked, deadline)),
     };
     match outcome {
-        Err(Failure::Unreachable(last_error)) => handle_unreachable(args, &access, last_error),
+        Err(Failure::Unreachable(last_error)) => handle_unreachable(args, access, last_error),
+        Ok(Ok(outcome)) if outcome.is_ok => check_not_overdue(access).map(|()| outcome),
         outcome => outcome?,
     }
+}
+
+/// Fails if the timeout may have cut short the queries of single nodes, whose failures count as no finding.
+fn check_not_overdue(access: &ConnectionSettings) -> Result<(), Failure> {
+    if access.is_overdue() {
+        let message = "not every node has responded; timed out (--timeout), run the command again";
+        return Err(Failure::NotInTime(message.to_owned()));
+    }
+    Ok(())
 }
 
 fn check_health(view: View, access: &ConnectionSettings) -> Outcome {
@@ -225,7 +243,12 @@ fn check_health(view: View, access: &ConnectionSettings) -> Outcome {
     status::health(&view, &responses, &conditions, certificate_warnings, warnings)
 }
 
-fn execute_on(args: &ClusterArgs, client: Client, checked: CheckedView) -> Result<Outcome, Failure> {
+fn execute_on(
+    args: &ClusterArgs,
+    client: Client,
+    checked: CheckedView,
+    deadline: Deadline,
+) -> Result<Outcome, Failure> {
     let counts_partitions = match &args.command {
         ClusterCommand::Rebalance { by, .. } => by != "load",
         command => matches!(command, ClusterCommand::Status | ClusterCommand::Add { rebalance: true, .. }),
@@ -237,7 +260,7 @@ fn execute_on(args: &ClusterArgs, client: Client, checked: CheckedView) -> Resul
     warnings.iter().for_each(|warning| print_warning(warning));
     let CheckedView { view, hidden_replicas, .. } = checked;
     let access = client.access().clone();
-    let mut cluster_admin = change::ClusterAdmin::new(client, args.timeout);
+    let mut cluster_admin = change::ClusterAdmin::new(client, deadline);
     match &args.command {
         ClusterCommand::Status => {
             let view = status::without_silent_nodes(view, &access);

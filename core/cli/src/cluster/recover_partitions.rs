@@ -4,17 +4,16 @@
 //! The active controller decides and acts. This command says what may be lost, and waits for the leaders.
 //! Invariants: nothing is changed without `--accept-loss`. With it, every planned loss is shown, even if the request fails.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use chronik_core_config::cli::ClientArgs;
 use chronik_core_health::recovery::{PartitionRecovery, RecoveryAction, RecoveryRequest, RecoveryRun};
-use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::{Client, Deadline};
 use chronik_net_client::error::error_text;
-use chronik_net_codec::{ApiKey, tags};
+use chronik_net_codec::{ApiKey, CONSUMER_OFFSETS, tags};
 use clap::{ArgGroup, Args};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
@@ -24,7 +23,7 @@ use super::checked_view::CheckedView;
 use super::view::Partition;
 use super::{Failure, Outcome, access, print_outcome, print_progress, status, table};
 
-/// Timeout of one request, in milliseconds.
+/// Longest timeout of one request, in milliseconds.
 const REQUEST_TIMEOUT_MS: i32 = 20_000;
 
 /// Time for which a request is repeated while the cluster has no active controller.
@@ -33,9 +32,13 @@ const RETRY_TIME: Duration = Duration::from_secs(30);
 /// Time that a partition which needs no recovery has to elect a leader, before the command fails.
 const ELECTION_TIME: Duration = Duration::from_secs(5);
 
+/// Time for which a partition that is getting its replicas back must keep a leader. A new voter on a slow link can cost the
+/// leader its quorum, and Metadata shows that only after 1.5 s.
+const STABLE_TIME: Duration = Duration::from_secs(2);
+
 /// What else the loss of records means for an internal topic.
 const INTERNAL_TOPICS: [(&str, &str); 4] = [
-    ("__consumer_offsets", "groups may resume from earlier offsets, or from where auto.offset.reset says"),
+    (CONSUMER_OFFSETS, "groups may resume from earlier offsets, or from where auto.offset.reset says"),
     ("__transaction_state", "transactional producers must restart, and their open transactions may hang"),
     (
         "__share_group_state",
@@ -98,6 +101,15 @@ impl RecoverPartitionsArgs {
             repaired: Vec::new(),
         }
     }
+
+    /// Returns whether the command fails if this partition has no leader. One that an earlier run has recovered has no
+    /// replica on a dead node any more. Clients see it only as a move, until it has all its replicas again.
+    fn covers(&self, partition: &Partition) -> bool {
+        let has_dead_node = partition.replicas.iter().any(|node| self.dead_nodes.contains(node));
+        (self.topic.is_empty() || self.topic.contains(&partition.topic))
+            && (self.partition.is_empty() || self.partition.contains(&partition.index))
+            && (self.dead_nodes.is_empty() || has_dead_node || partition.is_reassigning())
+    }
 }
 
 /// Runs the command.
@@ -107,19 +119,14 @@ pub fn run(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
 }
 
 fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64) -> Result<Outcome, Failure> {
-    let mut client = access::connect(client)?.client;
-    let access = client.access().clone();
-    let timeout = Duration::from_secs(timeout_secs);
-    let (deadline, mut run, mut error) = (Deadline::after(timeout), RecoveryRun::new(args.request()), None);
+    let deadline = Deadline::after(Duration::from_secs(timeout_secs));
+    let mut client = access::connect_with(&access::from_args(client)?.with_deadline(deadline))?;
+    let (mut run, mut error) = (RecoveryRun::new(args.request()), None);
     let preview = RecoveryRequest { accepts_loss: false, ..args.request() };
-    let mut planned = if args.accept_loss {
-        send(&mut client, &preview, Deadline::after(timeout.min(RETRY_TIME)))?
-    } else {
-        Vec::new()
-    };
+    let mut planned = if args.accept_loss { send(&mut client, &preview, deadline)? } else { Vec::new() };
     planned.retain(has_loss);
     while let Some(request) = run.next_request().filter(|_| error.is_none()) {
-        match send(&mut client, &request, Deadline::after(timeout.min(RETRY_TIME))) {
+        match send(&mut client, &request, deadline) {
             Ok(results) => run.on_response(results),
             Err(failure) if run.results.is_empty() && planned.is_empty() => return Err(failure),
             Err(failure) => error = Some(failure.to_string()),
@@ -141,38 +148,55 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
         error =
             wait_for_leaders(&mut client, &run.results, deadline).err().map(|failure| failure.to_string());
     }
-    let reported = BTreeSet::from_iter(run.results.iter().map(name));
-    let (mut leaderless, election_deadline) = (Vec::new(), Deadline::after(timeout.min(ELECTION_TIME)));
-    while error.is_none() {
-        match leaderless_partitions(args, &mut client, &access) {
-            Ok(names) => leaderless = names.into_iter().filter(|name| !reported.contains(name)).collect(),
-            Err(failure) if !args.accept_loss || reported.is_empty() => return Err(failure),
+    let mut leaderless = Vec::new();
+    if error.is_none() {
+        match watch_leaders(args, &mut client, &run.results, deadline) {
+            Ok(names) => leaderless = names,
+            Err(failure) if !args.accept_loss || run.results.is_empty() => return Err(failure),
             Err(failure) => error = Some(failure.to_string()),
-        }
-        if leaderless.is_empty() || args.dry_run || !election_deadline.wait_for_next_poll() {
-            break;
         }
     }
     Ok(outcome(args, (&run.results, &unconfirmed), &leaderless, error))
 }
 
-/// Returns the selected partitions that have no leader. The controller leaves out those whose replicas are up, even if
-/// they cannot reach each other.
-fn leaderless_partitions(
+/// Returns the partitions that get no stable leader, although no result says that they stay offline. The controller leaves
+/// out those whose replicas are up, even if they cannot reach each other.
+fn watch_leaders(
     args: &RecoverPartitionsArgs,
     client: &mut Client,
-    access: &ConnectionSettings,
+    results: &[PartitionRecovery],
+    deadline: Deadline,
 ) -> Result<Vec<String>, Failure> {
-    let checked = CheckedView::read(client)?;
-    checked.hidden_warning().iter().for_each(|warning| super::print_warning(warning));
-    let mut view = checked.view;
-    view.partitions.retain(|one| {
-        (args.topic.is_empty() || args.topic.contains(&one.topic))
-            && (args.partition.is_empty() || args.partition.contains(&one.index))
-            && (args.dead_nodes.is_empty() || one.replicas.iter().any(|node| args.dead_nodes.contains(node)))
-    });
-    let view = status::without_former_leaders(view, access, |_| true);
-    Ok(view.offline().map(Partition::name).collect())
+    let must_lead: BTreeMap<String, bool> =
+        results.iter().map(|result| (name(result), args.accept_loss && is_recovered(result))).collect();
+    let (election_deadline, mut stable_at) = (deadline.at_most(ELECTION_TIME), None);
+    let mut warning = None;
+    loop {
+        let checked = CheckedView::read(client)?;
+        if warning.is_none() {
+            warning = checked.hidden_warning().inspect(|text| super::print_warning(text));
+        }
+        let mut view = checked.view;
+        view.partitions.retain(|one| must_lead.get(&one.name()).copied().unwrap_or_else(|| args.covers(one)));
+        let is_refilling = args.accept_loss && view.reassigning().next().is_some();
+        let mut leaderless: BTreeSet<String> = view.offline().map(Partition::name).collect();
+        // The leader of a partition that has just been recovered may reject clients until it has read the object store.
+        view.partitions.retain(|one| !must_lead.contains_key(&one.name()));
+        let view = status::without_former_leaders(view, client.access(), |_| true);
+        super::check_not_overdue(client.access())?;
+        leaderless.extend(view.offline().map(Partition::name));
+        let until = match (leaderless.is_empty(), is_refilling) {
+            (true, false) => return Ok(Vec::new()),
+            (true, true) => *stable_at.get_or_insert_with(|| deadline.at_most(STABLE_TIME)),
+            (false, _) => {
+                stable_at = None;
+                election_deadline
+            }
+        };
+        if args.dry_run || !until.wait_for_next_poll() {
+            return Ok(leaderless.into_iter().collect());
+        }
+    }
 }
 
 fn send(
@@ -181,10 +205,10 @@ fn send(
     deadline: Deadline,
 ) -> Result<Vec<PartitionRecovery>, Failure> {
     let json = serde_json::to_vec(request).map_err(|error| Failure::Refused(error.to_string()))?;
-    let request = UpdateFeaturesRequest::default()
-        .with_timeout_ms(REQUEST_TIMEOUT_MS)
-        .with_unknown_tagged_field(tags::RECOVERY, json.into());
+    let mut request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::RECOVERY, json.into());
+    let retry_deadline = deadline.at_most(RETRY_TIME);
     loop {
+        request.timeout_ms = deadline.request_timeout_ms(REQUEST_TIMEOUT_MS);
         let response: UpdateFeaturesResponse = client.send(ApiKey::UpdateFeatures, &request)?;
         let reason = error_text(response.error_code, response.error_message.as_ref());
         return Err(Failure::Refused(match ResponseError::try_from_code(response.error_code) {
@@ -198,7 +222,7 @@ fn send(
                     "the cluster runs a version that cannot recover partitions: upgrade its nodes".to_owned()
                 }
             },
-            Some(error) if error.is_retriable() && deadline.wait_for_next_poll() => {
+            Some(error) if error.is_retriable() && retry_deadline.wait_for_next_poll() => {
                 client.prefer_current_node()?;
                 continue;
             }
@@ -426,7 +450,7 @@ fn outcome(
         ),
         (Some(error), _) => format!("the recovery of {counts} has begun, but is not complete: {error}"),
         _ if !leaderless.is_empty() && (args.accept_loss || results.is_empty()) => format!(
-            "recovered {recovered_count} partition(s), but {} more have no leader, although enough of their replicas \
+            "recovered {recovered_count} partition(s), but {} have no leader, although enough of their replicas \
              counted as up; if a node has just failed, run the command again",
             leaderless.len()
         ),
@@ -495,6 +519,23 @@ mod tests {
             }
             assert_eq!(json["partitions"][0]["older_nodes"], json!(older_nodes));
         }
+    }
+
+    #[test]
+    fn a_repeated_command_covers_the_partitions_that_are_getting_their_replicas_back() {
+        let args = RecoverPartitionsArgs {
+            topic: Vec::new(),
+            partition: Vec::new(),
+            dead_nodes: vec![4, 5],
+            dry_run: false,
+            accept_loss: true,
+            discard_objects: false,
+            use_survivor: false,
+        };
+        let partition = |replicas, adding| Partition { replicas, adding, ..Partition::default() };
+        assert!(args.covers(&partition(vec![3, 4], Vec::new())));
+        assert!(args.covers(&partition(vec![3, 1], vec![1])));
+        assert!(!args.covers(&partition(vec![3, 1], Vec::new())));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use chronik_net_client::error::error_text;
 use chronik_net_client::offsets::{offset_ranges_with_timeout, resolve_topics};
 use chronik_net_client::position::OffsetSpec;
 use chronik_net_client::requests::{all_topics, topic_name};
-use chronik_net_codec::ApiKey;
+use chronik_net_codec::{ApiKey, CONSUMER_OFFSETS};
 use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse, MetadataResponse};
@@ -22,9 +22,6 @@ use self::view::{format_description, format_list};
 use crate::args::{GroupArgs, GroupCommand};
 use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome, table};
-
-/// The topic whose partition leaders coordinate the groups.
-const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 
 /// Runs one command.
 #[must_use]

@@ -154,6 +154,12 @@ impl Snapshot {
         self.awaited_recovery(key).map(|recovery| recovery.peer).or_else(|| members.min()).unwrap_or_default()
     }
 
+    /// Returns whether a leader of a Raft group has said that it no longer leads.
+    #[must_use]
+    pub fn has_resigned(&self, group: RaftGroupId, leader: Leader) -> bool {
+        self.balancer.membership.resigned_leaders.get(&group) == Some(&leader)
+    }
+
     /// Returns a partition's last known leader, unless that has resigned or has lost its majority.
     #[must_use]
     pub fn acting_leader(&self, view: &PartitionView) -> Option<Leader> {
@@ -165,10 +171,9 @@ impl Snapshot {
             }
             _ => None,
         };
-        let resigned = membership.resigned_leaders.get(&view.group);
         view.leader
             .or_else(unannounced)
-            .filter(|leader| resigned != Some(leader) && !self.lacks_majority(view))
+            .filter(|leader| !self.has_resigned(view.group, *leader) && !self.lacks_majority(view))
     }
 
     /// Returns whether a node is down for clients. One that is only cut off from this node still serves them.

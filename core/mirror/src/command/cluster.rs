@@ -67,7 +67,7 @@ impl View {
 
 impl ClusterClient {
     pub(super) fn new(args: &MirrorArgs) -> Result<Self, Failure> {
-        let deadline = Deadline::after(Duration::from_secs(args.timeout.min(u32::MAX.into())));
+        let deadline = Deadline::after(Duration::from_secs(args.timeout));
         Ok(Self { brokers: access::connect(&args.client)?, deadline })
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use chronik_core_health::{Conditions, Kind};
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::RequestId;
-use chronik_core_metadata::membership::{ReplicaReports, ReplicaStatus};
+use chronik_core_metadata::membership::{ReplicaReports, ReplicaStatus, is_replaced};
 use chronik_core_metadata::snapshot::PartitionView;
 use chronik_core_metadata::state::Broker;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
@@ -177,11 +177,30 @@ impl ControllerHost {
         {
             let cause =
                 format!("partitions need the disk of node {node}, which waits with an empty data directory");
-            for (topic, index) in
-                dependent.iter().filter_map(|key| Some((self.state.topic_by_id(&key.0)?, key.1)))
-            {
-                conditions.add_partition(Kind::DirectoryWaiting, node.0, &cause, (&topic.name, index));
+            let recovered_cause = format!(
+                "recovered partitions have no stable leader yet, so node {node} waits with an empty data directory"
+            );
+            let recovered_remedy = "check the nodes of their new replicas and the links between them; the recovery has given up \
+                                    this node's old disk";
+            for key in dependent {
+                let Some(topic) = self.state.topic_by_id(&key.0) else { continue };
+                let (kind, name) = (Kind::DirectoryWaiting, (&*topic.name, key.1));
+                if self.is_given_up(*key, *node) {
+                    let texts = (recovered_cause.as_str(), recovered_remedy);
+                    conditions.add_partition_with_remedy(kind, node.0, texts, name);
+                } else {
+                    conditions.add_partition(kind, node.0, &cause, name);
+                }
             }
         }
+    }
+
+    /// Returns whether a recovery has given up a node's copy of a partition. An empty directory still waits while that
+    /// partition has no quorum, because a second recovery could continue from the copy.
+    fn is_given_up(&self, key: PartitionKey, node: NodeId) -> bool {
+        let snapshot = self.builder.current();
+        snapshot.recovery(key).zip(snapshot.partition(&key.0, key.1)).is_some_and(|(recovery, view)| {
+            recovery.given_up.iter().any(|one| one.node == node && !is_replaced(*one, &view.replicas))
+        })
     }
 }

@@ -194,3 +194,24 @@ fn a_silent_leader_is_replaced_after_the_configured_election_timeout() {
         );
     }
 }
+
+#[test]
+fn a_replica_sends_no_client_to_a_leader_that_has_resigned() {
+    let mut cluster = Cluster::new();
+    let partition = cluster.create_topic_with_replicas(TOPIC, 1, 2, &[]);
+    let leader = cluster.wait_for_leader(partition);
+    let members = &cluster[leader].shard.context.partitions[&partition].members;
+    let follower = members.iter().map(|member| member.node.0).find(|node| *node != leader).unwrap();
+    cluster.advance(2_000);
+    cluster.kill(leader, true);
+    // The two replicas cannot elect a successor.
+    cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
+        PeerMessage::Raft { group, .. } => *group == partition,
+        _ => false,
+    }));
+    cluster.restart(leader);
+    cluster.advance(10_000);
+    assert_eq!(cluster.current_leader(partition), None);
+    let outcome = cluster.fetch(follower, partition, 0);
+    assert_eq!((outcome.error, outcome.leader), (ErrorCode::NotLeaderOrFollower, None));
+}

@@ -260,7 +260,7 @@ fn a_shard_whose_memory_is_pinned_gives_up_its_working_partitions() {
     let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
     cluster.create_topic(TOPIC, STALLED_COUNT as i32 + 1, &[]);
     let groups: [RaftGroupId; STALLED_COUNT + 1] =
-        std::array::from_fn(|index| cluster[1].group(TOPIC, index as i32));
+        std::array::from_fn(|index| cluster[1].group(TOPIC, index));
     // The working partition is on its preferred replica, so that nothing else moves it.
     let working = groups[STALLED_COUNT];
     let node = cluster.wait_for_leader(working);

@@ -98,3 +98,25 @@ fn an_inspection_holds_read_barriers_and_fails_if_a_node_starts_meanwhile() {
         );
     }
 }
+
+#[test]
+fn health_does_not_request_a_disk_that_a_recovery_has_given_up() {
+    let (mut cluster, partition, [controller, dead, _]) = with_dead_node();
+    // The recovery cannot end, because the new replica gets no records.
+    let is_replication = move |message: &PeerMessage| match message {
+        PeerMessage::Raft { group, .. } => *group == partition,
+        _ => false,
+    };
+    cluster.drop_filter = Some(Box::new(move |_, _, message| is_replication(message)));
+    request_recovery(&mut cluster, controller, dead);
+    cluster.advance(5_000);
+    // The leader can no longer confirm its quorum to the controller.
+    cluster.drop_filter = Some(Box::new(move |_, _, message| {
+        is_replication(message) || matches!(message, PeerMessage::Repair { group: RaftGroupId::METADATA, .. })
+    }));
+    cluster.restart_wiped(dead);
+    let reported = |cluster: &Cluster| format!("{:?}", cluster[controller].shard.conditions());
+    cluster.wait_until("the empty directory waits", |cluster| reported(cluster).contains("waits with"));
+    let text = reported(&cluster);
+    assert!(text.contains("has given up") && !text.contains("need the disk"), "{text}");
+}

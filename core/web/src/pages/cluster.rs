@@ -42,7 +42,7 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
     let body = html! {
         div #live {
             @if nodes.can_describe_cluster {
-                (summary(&nodes, &reports))
+                (summary(&nodes, &reports, page_request.is_outdated))
                 (super::balancer::banner(page_request, &nodes))
                 (activity_charts(&reports))
                 h2 { "Busiest partitions" }
@@ -62,7 +62,7 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
     ))
 }
 
-fn summary(nodes: &Nodes, reports: &Reports) -> Markup {
+fn summary(nodes: &Nodes, reports: &Reports, is_outdated: bool) -> Markup {
     let conditions = || {
         reports.iter().flat_map(|(node, report)| {
             report.activity.conditions.iter().map(move |condition| (node, condition))
@@ -73,6 +73,7 @@ fn summary(nodes: &Nodes, reports: &Reports) -> Markup {
         reports.values().any(|report| report.activity.under_replicated + report.activity.under_min_isr > 0);
     let health = match conditions().map(|(_, condition)| condition.severity).max() {
         Some(Severity::Critical) => badge(BadgeStyle::Bad, "Failing"),
+        _ if is_outdated => badge(BadgeStyle::Warn, "Unknown"),
         None | Some(Severity::Warning) if reports.len() == nodes.all.len() && !lacks_replicas => {
             badge(BadgeStyle::Good, "Healthy")
         }

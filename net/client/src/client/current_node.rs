@@ -33,7 +33,9 @@ pub fn is_current(response: &DescribeClusterResponse) -> bool {
     response.unknown_tagged_fields.get(&tags::CURRENT_METADATA).is_none_or(|field| field[..] == [1])
 }
 
-fn with_timeout(request: &DescribeClusterRequest, timeout_ms: u16) -> DescribeClusterRequest {
+/// Returns the request with the field that gives the node this time to catch up.
+#[must_use]
+pub fn with_timeout(request: &DescribeClusterRequest, timeout_ms: u16) -> DescribeClusterRequest {
     request
         .clone()
         .with_unknown_tagged_field(tags::CURRENT_METADATA, timeout_ms.to_be_bytes().to_vec().into())

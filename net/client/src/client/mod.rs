@@ -24,6 +24,8 @@ use crate::transport::{is_authentication_failure, is_permission_denied};
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// Maximum number of rounds over all known nodes for one request.
 const ROUNDS_MAX: usize = 25;
+/// Shortest timeout of a request, so that one which is sent at the deadline can still succeed.
+const REQUEST_TIMEOUT_MIN_MS: i32 = 2_000;
 
 /// A client that connects to any reachable node of a cluster.
 pub struct Client {
@@ -108,6 +110,11 @@ impl Client {
                     Err(error) if is_authentication_failure(&error) => {
                         return Err(Error::Refused(format!("{address}: {error}")));
                     }
+                    Err(_) if self.access.is_overdue() => {
+                        return Err(Error::NotInTime(format!(
+                            "{address} has not responded; timed out (--timeout), run the command again"
+                        )));
+                    }
                     Err(error) => {
                         last_error = format!("{address}: {error}");
                         denial_reason = denial_reason
@@ -175,13 +182,32 @@ impl Deadline {
     /// Creates a deadline `timeout` from now.
     #[must_use]
     pub fn after(timeout: Duration) -> Self {
-        Self(Instant::now() + timeout)
+        // A longer timeout might overflow.
+        Self(Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into())))
+    }
+
+    /// Returns the earlier of this deadline and `timeout` from now. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at_most(self, timeout: Duration) -> Self {
+        Self(self.0.min(Self::after(timeout).0))
+    }
+
+    /// Returns the timeout for a request that must end at about this deadline. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn request_timeout_ms(self, max_ms: i32) -> i32 {
+        i32::try_from(self.time_left().as_millis()).unwrap_or(max_ms).max(REQUEST_TIMEOUT_MIN_MS).min(max_ms)
+    }
+
+    pub(crate) fn time_left(self) -> Duration {
+        self.0.saturating_duration_since(Instant::now())
     }
 
     /// Sleeps for one poll interval. Returns `false` if the deadline has passed.
     #[must_use]
     pub fn wait_for_next_poll(self) -> bool {
-        let time_left = self.0.saturating_duration_since(Instant::now());
+        let time_left = self.time_left();
         sleep(time_left.min(POLL_INTERVAL));
         !time_left.is_zero()
     }

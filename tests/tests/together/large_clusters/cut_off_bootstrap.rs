@@ -56,8 +56,10 @@ fn commands_do_not_name_a_leader_that_has_stepped_down() {
     cluster.wait("the partition is listed as offline", FORMATION_TIMEOUT, |cluster| {
         cluster.try_command("topic list").1.contains("1 without a leader")
     });
+    let started = std::time::Instant::now();
     let (code, output) = cluster.try_command("cluster move-leader t 0 2 --timeout 2");
     assert!(code == Some(1) && output.contains("timed out"), "{output}");
+    assert!(started.elapsed() < Duration::from_secs(15), "the command has overrun its timeout");
     cluster.network_faults().heal();
     cluster.run_command("cluster move-leader t 0 2");
 }

@@ -89,3 +89,19 @@ fn a_mirror_topic_shows_its_lag_and_rejects_a_record() {
     browser.get("/topics/orders").expect(200, "copied");
     browser.post("/topics/orders/send", &[("value", "own")]).expect(400, "POLICY_VIOLATION");
 }
+
+#[test]
+fn the_console_of_a_cut_off_node_says_that_it_may_be_outdated() {
+    let _machine = lock::machine_shared();
+    let options = Options { consoles: true, ..Options::default().with_proxies() };
+    let mut cluster = Cluster::start_with("web-cut-off", options);
+    let browser = Browser::from_log(|| cluster.log(1));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.network_faults().isolate(1, &[2, 3]);
+    browser.wait_for("/topics", "This page may be outdated");
+    let overview = browser.wait_for("/", "This page may be outdated").text();
+    assert!(!overview.contains("Health Healthy"), "{overview}");
+    cluster.network_faults().heal();
+    let overview = browser.wait_for("/", "Health Healthy").text();
+    assert!(!overview.contains("may be outdated"), "{overview}");
+}

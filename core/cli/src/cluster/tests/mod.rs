@@ -5,12 +5,12 @@ mod view;
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use chronik_net_client::Error;
 use chronik_net_client::access::ConnectionSettings;
-use chronik_net_client::client::Client;
+use chronik_net_client::client::{Client, Deadline};
 use chronik_net_codec::ApiKey;
 use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
@@ -171,4 +171,19 @@ fn expiring_session_is_renewed_on_the_same_connection() {
 fn closed_port_is_unreachable_rather_than_refused() {
     let failure = send(&mut Client::new(&ConnectionSettings::plaintext("127.0.0.1:1"))).unwrap_err();
     assert!(matches!(failure, Error::Unreachable(_)), "{failure:?}");
+}
+
+#[test]
+fn a_silent_node_holds_a_command_only_until_shortly_after_its_deadline() {
+    let node = Node::start(SecurityRequirements::new(Protocol::Plaintext), |api, version, body| {
+        sleep(Duration::from_secs(30));
+        metadata(api, version, body)
+    });
+    let (started, deadline) = (Instant::now(), Deadline::after(Duration::ZERO));
+    let access = ConnectionSettings::plaintext(&node.address).with_deadline(deadline);
+    let failure = send(&mut Client::new(&access)).unwrap_err();
+    assert!(matches!(failure, Error::NotInTime(_)), "{failure:?}");
+    assert!(started.elapsed() < Duration::from_secs(15) && access.is_overdue());
+    assert_eq!(deadline.request_timeout_ms(30_000), 2_000);
+    assert_eq!(Deadline::after(Duration::MAX).request_timeout_ms(30_000), 30_000);
 }

@@ -291,10 +291,9 @@ impl Controller {
             let message = format!("Broker {node} is the last one in the cluster and cannot be unregistered");
             return Err(EntryError::new(ResponseError::InvalidRequest, message));
         }
-        let mut partitions = self.speculative.topics().values().flat_map(|topic| &topic.partitions);
-        let is_target = |partition: &Partition| partition.target().iter().any(|replica| replica.node == node);
         match context.snapshot.fenced.contains(&node) {
-            true if must_be_drained && partitions.any(is_target) => self.check_drained(node),
+            // A replica that is being moved away counts too: it is still a voter, and may be the only copy.
+            true if must_be_drained && replica_count(&self.speculative, node) > 0 => self.check_drained(node),
             true => Ok(()),
             false => self.check_drained(node).and_then(|()| self.check_majority_without(node, context)),
         }

@@ -153,11 +153,16 @@ fn the_remove_command_unregisters_no_broker_with_replicas_even_if_it_is_down() {
     let request = UnregisterBrokerRequest::default()
         .with_broker_id(BrokerId(3))
         .with_unknown_tagged_field(tags::DRAINING, Vec::new().into());
-    let plan =
-        fixture.with_context(None, |controller, context| controller.plan_unregistration(&request, context));
-    let response = fixture.commit(plan);
-    assert_eq!(response.error_code, ResponseError::InvalidRequest.code());
-    assert!(response.error_message.unwrap_or_default().contains("move them away first"));
+    for is_leaving in [false, true] {
+        if is_leaving {
+            assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(&[1, 2, 4]))), (0, None));
+        }
+        let plan = fixture
+            .with_context(None, |controller, context| controller.plan_unregistration(&request, context));
+        let response = fixture.commit(plan);
+        assert_eq!(response.error_code, ResponseError::InvalidRequest.code());
+        assert!(response.error_message.unwrap_or_default().contains("move them away first"));
+    }
     assert_eq!(unregister(&mut fixture, 3, None).0, 0);
 }
 
