@@ -46,6 +46,9 @@ const UNPINNED_BYTES_MIN: u64 = 1 << 20;
 pub(super) struct PinnedBytes {
     leader: u64,
     follower: u64,
+    /// The part of the largest of these tails that exceeds a role's share, because it holds a batch that was allowed to exceed
+    /// the budget. It extends the budget, so that one such batch leaves memory for the other partitions.
+    excess: u64,
 }
 
 impl PinnedBytes {
@@ -109,12 +112,12 @@ impl ShardContext {
     /// Counts the memory that the partitions which cannot commit pin. Called every second.
     pub(super) fn count_pinned_memory(&mut self, stalled: &[RaftGroupId]) {
         let (mut pinned, mut uncommitted_bytes) = (PinnedBytes::default(), 0);
+        let role_share = self.limits.tail_bytes_max - self.limits.tail_bytes_max / 4;
         for &group in stalled {
             uncommitted_bytes += self.driver.uncommitted_bytes_of(group) as u64;
-            match self.driver.tail_bytes_of(group) {
-                (bytes, true) => pinned.leader += bytes as u64,
-                (bytes, false) => pinned.follower += bytes as u64,
-            }
+            let (bytes, is_leader) = self.driver.tail_bytes_of(group);
+            *(if is_leader { &mut pinned.leader } else { &mut pinned.follower }) += bytes as u64;
+            pinned.excess = pinned.excess.max((bytes as u64).saturating_sub(role_share));
         }
         let is_ignored = pinned.total() <= self.limits.tail_bytes_max / PINNED_IGNORED_FRACTION;
         self.memory.pinned = if is_ignored { PinnedBytes::default() } else { pinned };
@@ -123,7 +126,7 @@ impl ShardContext {
 
     /// Returns whether `bytes` more bytes may be proposed.
     pub(super) fn has_capacity(&self, bytes: u64) -> bool {
-        let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
+        let (in_memory, budget) = (self.memory_bytes(), self.budget_bytes());
         let leader_bytes = self.driver.leader_tail_bytes() as u64 + self.pending_produce_bytes();
         let leader_bytes = leader_bytes.saturating_sub(self.memory.pinned.leader);
         // Beside pinned memory, a batch may be larger than the role's part.
@@ -154,8 +157,12 @@ impl ShardContext {
         self.memory.pinned.total() > 0
     }
 
+    fn budget_bytes(&self) -> u64 {
+        self.limits.tail_bytes_max + self.memory.pinned.excess
+    }
+
     fn unpinned_bytes(&self) -> u64 {
-        self.limits.tail_bytes_max.saturating_sub(self.memory.pinned.total())
+        self.budget_bytes().saturating_sub(self.memory.pinned.total())
     }
 
     /// Returns whether a batch cannot fit until a stalled partition has a quorum again.
@@ -184,7 +191,7 @@ impl ShardContext {
 
     /// Returns how much of `requested_bytes` bytes this shard can accept from leaders on other nodes.
     pub(super) fn follower_capacity(&self, requested_bytes: u64) -> MemoryCapacity {
-        let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
+        let (in_memory, budget) = (self.memory_bytes(), self.budget_bytes());
         let follower_bytes =
             in_memory - self.driver.leader_tail_bytes() as u64 - self.pending_produce_bytes();
         let follower_bytes = follower_bytes.saturating_sub(self.memory.pinned.follower);

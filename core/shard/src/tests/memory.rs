@@ -224,6 +224,32 @@ fn partitions_that_stall_under_load_leave_memory_for_the_others_and_for_the_cont
 }
 
 #[test]
+fn a_pinned_batch_that_is_larger_than_the_budget_leaves_memory_for_the_others() {
+    let limits = ShardLimits { tail_bytes_max: BUDGET_BYTES as u64, ..Setup::default().limits };
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    let stalled = cluster.create_topic(TOPIC, 1, &[]);
+    let node = cluster.wait_for_leader(stalled);
+    let working = create_partition_on(&mut cluster, node);
+    let oversized = || batch_of_size(BUDGET_BYTES * 3 / 2);
+    assert_eq!(cluster.produce(node, stalled, oversized(), Acks::All).error, ErrorCode::None);
+    cluster.advance(1_000);
+    cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
+        PeerMessage::Raft { group, .. } => *group == stalled,
+        PeerMessage::Heartbeats(all) => all.iter().any(|(group, _)| *group == stalled),
+        _ => false,
+    }));
+    cluster.send_produce(node, stalled, oversized(), Acks::All);
+    cluster.advance(5_000);
+    let pinned_bytes = tail_bytes(&cluster, node);
+    assert!(pinned_bytes > BUDGET_BYTES, "{pinned_bytes}");
+    for _ in 0..30 {
+        assert_eq!(cluster.produce(node, working, large_batch(), Acks::All).error, ErrorCode::None);
+        assert!(tail_bytes(&cluster, node) <= pinned_bytes + BUDGET_BYTES / 4);
+    }
+    assert_eq!(cluster.produce(node, working, oversized(), Acks::All).error, ErrorCode::KafkaStorageError);
+}
+
+#[test]
 fn a_follower_counts_the_entries_that_its_leader_cannot_commit_as_pinned() {
     let limits = ShardLimits { tail_bytes_max: BUDGET_BYTES as u64, ..Setup::default().limits };
     let mut cluster = Cluster::start_nodes(&Setup { limits, ..Setup::default() }, 5);
