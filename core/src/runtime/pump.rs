@@ -206,6 +206,7 @@ impl Pump {
             self.router.notify_if_not_full();
             self.peers.resume();
             self.peers.update_directory_check(step_start.mono_ms);
+            self.peers.report_congestion(&mut self.shard.borrow_mut(), step_start.mono_ms);
             let has_more_work = self.shard.borrow_mut().step(step_start);
             self.shard.borrow_mut().report_inbox(handled, self.router.inbox_len());
             let outputs = self.shard.borrow_mut().take_outputs();

@@ -191,6 +191,14 @@ impl Link {
         self.core.active_session.borrow().as_ref().map(|(_, session)| session.probe())
     }
 
+    /// Returns the time, on the monotonic clock, until which the network to or from the remote node counts as congested.
+    /// Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn congested_until_ms(&self) -> u64 {
+        self.core.active_session.borrow().as_ref().map_or(0, |(_, session)| session.congested_until_ms())
+    }
+
     /// Returns the counters.
     #[must_use]
     pub fn stats(&self) -> LinkStats {
@@ -532,7 +540,7 @@ fn encode_queued_frames(
     large_frame: &mut Option<Fragments>,
 ) {
     let mut queue = core.queue.borrow_mut();
-    let mut count = 0;
+    let (mut count, bytes_before) = (0, session.unsent_bytes());
     if let Some(fragmenter) = large_frame {
         match fragmenter.next() {
             Some(fragment) => session.enqueue(fragment, version),
@@ -556,6 +564,7 @@ fn encode_queued_frames(
         count += 1;
     }
     core.update_stats(|stats| stats.sent_frames += count);
+    session.probe_delay(session.unsent_bytes() - bytes_before);
 }
 
 /// Receives keepalives and other control frames until the connection ends.

@@ -61,7 +61,7 @@ impl Liveness {
 
     /// Restarts the timeout, because data was received or this side was not reading until now.
     pub fn on_receive(&mut self, now_ms: u64) {
-        self.last_received_ms = now_ms;
+        self.last_received_ms = self.last_received_ms.max(now_ms);
     }
 
     /// Records that data was sent.

@@ -9,7 +9,7 @@
 //! # Files, in reading order
 //! - Pure, and also used by the simulator: [`frame`] (wire format), [`handshake`] (which nodes may connect),
 //!   [`registry`] (one TCP connection per peer connection, no two nodes with the same id), [`queue`] (send
-//!   queue limits), [`backoff`], [`liveness`].
+//!   queue limits), [`backoff`], [`liveness`], `congestion`.
 //! - [`security`]: plaintext or TLS, and which certificate authenticates which node.
 //! - I/O: [`link`] (the dialling side), [`listener`] (the listening side), `session` (shared by both),
 //!   `rt::socket`.
@@ -39,6 +39,7 @@
 //! - No borrow is held across an await, and sending never blocks the pump.
 
 pub mod backoff;
+mod congestion;
 mod crc_combine;
 mod fragments;
 pub mod frame;

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use uuid::Uuid;
 
+use super::congestion::NodeCongestion;
 use super::handshake::{
     ClusterId, HandshakeMessage, Members, Rejection, RejectionCode, VERSION_MAX, VERSION_MIN,
     validate_handshake,
@@ -62,6 +63,8 @@ pub struct Claim {
     admitted_ms: u64,
     received_ms: Arc<AtomicU64>,
     superseded: Arc<AtomicBool>,
+    /// Shared by all claims for the node.
+    pub(super) congestion: Arc<NodeCongestion>,
 }
 
 impl Claim {
@@ -127,6 +130,7 @@ impl Claims {
             return ClaimOutcome::Wait;
         }
         self.last_id += 1;
+        let of_same_node = self.active.values().find(|claim| claim.key.0 == theirs.node);
         let claim = Claim {
             key,
             id: self.last_id,
@@ -136,6 +140,7 @@ impl Claims {
             admitted_ms: now_ms,
             received_ms: Arc::new(AtomicU64::new(now_ms)),
             superseded: Arc::default(),
+            congestion: of_same_node.map(|claim| claim.congestion.clone()).unwrap_or_default(),
         };
         self.active.insert(key, claim.clone());
         ClaimOutcome::Admitted(claim)

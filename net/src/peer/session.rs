@@ -5,15 +5,17 @@
 //! (receiving, sending and timeouts) as concurrent futures, combined with `or`. They share their state in
 //! cells.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_fn};
 
+use super::congestion::{CongestionMonitor, NodeCongestion};
 use super::frame::{CONTROL_VERSION, Decoder, Encoder, Frame};
 use super::handshake::{KIND_KEEPALIVE, KIND_PROBE, Rejection};
 use super::liveness::{Liveness, LivenessAction};
@@ -34,6 +36,9 @@ pub(super) struct Session {
     send_buffer: RefCell<OutQueue>,
     encoder: RefCell<Encoder>,
     liveness: RefCell<Liveness>,
+    congestion: RefCell<CongestionMonitor>,
+    /// Set when the connection has been admitted.
+    node_congestion: OnceCell<Arc<NodeCongestion>>,
     keepalive_due: Cell<bool>,
     /// Time at which the partially received frame began to arrive.
     partial_frame_since_ms: Cell<Option<u64>>,
@@ -58,6 +63,8 @@ impl Session {
             send_buffer: RefCell::default(),
             encoder: RefCell::default(),
             liveness: RefCell::new(Liveness::new(config.liveness, clock::monotonic_ms())),
+            congestion: RefCell::new(CongestionMonitor::new(config.liveness, clock::monotonic_ms())),
+            node_congestion: OnceCell::new(),
             keepalive_due: Cell::new(false),
             partial_frame_since_ms: Cell::new(None),
             is_paused: Cell::new(false),
@@ -83,8 +90,25 @@ impl Session {
         receiver
     }
 
+    /// Sends a probe if one is due, to measure how long the data before it waits. `data_bytes` have just been queued.
+    pub(super) fn probe_delay(&self, data_bytes: usize) {
+        let (mut congestion, number) = (self.congestion.borrow_mut(), self.last_probe_number.get() + 1);
+        congestion.on_data_queued(data_bytes);
+        if congestion.start_probe(number, clock::monotonic_ms()) {
+            self.last_probe_number.set(number);
+            self.enqueue_control(Frame::new(KIND_PROBE, 0, number));
+            self.wake_sender.notify();
+        }
+    }
+
+    /// Returns the time until which the network to or from the remote node counts as congested.
+    pub(super) fn congested_until_ms(&self) -> u64 {
+        self.node_congestion.get().map_or(0, |node| node.until_ms())
+    }
+
     /// Handles the reply to a probe, which also completes all earlier probes.
     pub(super) fn on_probe_reply(&self, number: u64) {
+        self.congestion.borrow_mut().on_probe_reply(number);
         loop {
             let mut probes = self.probes.borrow_mut();
             if probes.front().is_none_or(|(probe_number, _)| *probe_number > number) {
@@ -173,6 +197,11 @@ impl Session {
     fn record_received(&self, count: usize, within_frame: bool, frame_ended: bool) {
         let now_ms = clock::monotonic_ms();
         self.received_bytes.set(self.received_bytes.get() + count as u64);
+        let mut congestion = self.congestion.borrow_mut();
+        congestion.on_receive(now_ms, within_frame);
+        if let Some(node) = self.node_congestion.get() {
+            congestion.publish(node, now_ms);
+        }
         self.liveness.borrow_mut().on_receive(now_ms);
         if !within_frame {
             self.partial_frame_since_ms.set(None);
@@ -194,6 +223,7 @@ impl Session {
     /// Schedules keepalives. Returns when the peer times out or stalls partway through a frame, or when a
     /// newer connection replaces this one.
     pub(super) async fn monitor_liveness(&self, claim: &Claim) -> DownReason {
+        let node = self.node_congestion.get_or_init(|| claim.congestion.clone());
         loop {
             let tick_delay_ms = self.liveness.borrow_mut().schedule_next_tick_ms(clock::monotonic_ms());
             sleep(Duration::from_millis(tick_delay_ms)).await;
@@ -203,6 +233,11 @@ impl Session {
             let now_ms = clock::monotonic_ms();
             if self.is_paused.get() {
                 self.liveness.borrow_mut().on_receive(now_ms);
+            }
+            self.probe_delay(0);
+            self.congestion.borrow_mut().publish(node, now_ms);
+            if let Some(since_ms) = self.congestion.borrow().silent_since_ms(node, now_ms) {
+                self.liveness.borrow_mut().on_receive(since_ms);
             }
             let action = self.liveness.borrow_mut().tick(now_ms);
             match action {

@@ -219,8 +219,12 @@ impl Driver {
             // The shard must learn of this even if no election starts.
             self.mark_dirty(slot);
         }
+        let now_ms = self.now_ms;
         let group = self.group_at(slot);
-        if group.node.raft.leader_id != raft::INVALID_ID || !group.node.raft.promotable() {
+        if group.node.raft.leader_id != raft::INVALID_ID
+            || !group.node.raft.promotable()
+            || group.awaits_congested_candidate(now_ms)
+        {
             return;
         }
         if !self.try_acquire_election_permit(slot, ElectionCause::NoLeader) {

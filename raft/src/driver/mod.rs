@@ -35,6 +35,7 @@
 
 mod backlog;
 mod cached;
+pub(crate) mod congestion;
 mod durable;
 mod election_limit;
 mod elections;

@@ -41,6 +41,7 @@ impl Driver {
         if message.get_msg_type() == MessageType::MsgAppendResponse {
             group.backpressured_peers.retain(|peer| *peer != from);
         }
+        group.on_message_under_congestion(from, &message);
         let result = match group.is_throttled_response(&message) {
             true => group.step_throttled_response(message),
             false => group.step(message),

@@ -64,6 +64,10 @@ impl Driver {
     }
 
     fn tick_group(&mut self, slot: usize, due_ticks: u64) {
+        let due_ticks = self.ticks_under_congestion(slot, due_ticks);
+        if due_ticks == 0 {
+            return;
+        }
         let tick_count = self.ticks_for_group(slot, due_ticks);
         if self.advance_timer_only(slot, tick_count) {
             return;

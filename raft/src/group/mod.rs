@@ -17,6 +17,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use crate::driver::DriverConfig;
+use crate::driver::congestion::CongestedPeer;
 use crate::driver::memory::MemoryUsage;
 use crate::driver::throttle::ThrottledMember;
 use crate::error::ProposeError;
@@ -73,6 +74,8 @@ pub(crate) struct Group {
     pub is_dirty: bool,
     /// Peers whose nodes cannot be reached.
     pub unreachable_peers: Vec<peers::UnreachablePeer>,
+    /// Peers whose messages may be late.
+    pub congested_peers: Vec<CongestedPeer>,
     /// On the leader: peers that have not responded since their node was last unreachable.
     pub unconfirmed_peers: Vec<PeerId>,
     /// The election that this replica has scheduled. It is also in the driver's queue.
@@ -156,6 +159,7 @@ impl Group {
             reported_leadership: None,
             is_dirty: false,
             unreachable_peers: Vec::new(),
+            congested_peers: Vec::new(),
             unconfirmed_peers: Vec::new(),
             scheduled_election: None,
             received_entry_bytes: 0,

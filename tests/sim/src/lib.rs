@@ -22,7 +22,7 @@
 //! - process kills and power cuts, at any write and also during recovery
 //! - failed writes and syncs
 //! - full, slow or wiped disks, and bit flips in the WAL of a stopped node
-//! - network partitions, paused processes and clock jumps
+//! - network partitions, congestion, paused processes and clock jumps
 //! - an operator's mistakes, on all nodes alike (`mistakes`); `last_copy` checks every deletion
 //! - restarts of a single-node cluster with a different shard count
 //!

@@ -178,6 +178,8 @@ impl RunPlan {
             lasting_fault: Some(fault),
             // A direct write to a missing file stops the node.
             direct_writes: plan.direct_writes && fault != LastingFault::LostDirectories,
+            // Congestion must be the only reason for a change of leader.
+            has_leader_rebalance: plan.has_leader_rebalance && fault != LastingFault::Congestion,
             operations: 900,
             acls: false,
             clock_jumps: false,

@@ -92,7 +92,7 @@ impl Network {
         Self { delay_us_max: 400, reorders, ..Self::default() }
     }
 
-    fn is_cut(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cuts.contains_key(&(from, to)) || self.blocked.contains(&(from, to))
     }
 
@@ -252,10 +252,11 @@ impl World {
 
     fn transmit(&mut self, id: PeerConnectionId, message: PeerMessage) {
         let is_cut = self.network.is_cut(id.from, id.to);
-        let delay_us = self.rng.random_range(20..self.network.delay_us_max);
+        let now_us = self.now_us();
+        let wait_us = self.congestion.wait_us(id.from, id.to, now_us);
+        let delay_us = wait_us + self.rng.random_range(20..self.network.delay_us_max);
         let is_raft = matches!(message, PeerMessage::Raft { .. } | PeerMessage::Heartbeats(_));
         let reorders = self.network.reorders && is_raft && !is_cut;
-        let now_us = self.now_us();
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
         if is_cut {
             return connection.queued_messages.push_back(message);

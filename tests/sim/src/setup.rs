@@ -103,6 +103,8 @@ pub struct RunPlan {
     pub has_resharding: bool,
     /// The network may be partitioned, and processes may be paused.
     pub network_partitions: bool,
+    /// The network may be congested. Only the checks of the large mode allow for that together with other faults.
+    pub has_congestion: bool,
     /// Raft messages may be duplicated and reordered.
     pub has_message_reordering: bool,
     /// Wall clocks may jump.
@@ -198,6 +200,7 @@ impl RunPlan {
             disk_faults: true,
             has_resharding: true,
             network_partitions: false,
+            has_congestion: false,
             has_message_reordering: false,
             clock_jumps: false,
             has_disk_wipes: false,

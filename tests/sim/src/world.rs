@@ -31,6 +31,7 @@ use super::clients::share_consumers::ShareConsumers;
 use super::clients::txn_producers::TxnProducers;
 use super::clients::{Clients, InFlightRequest};
 use super::faults::ActiveFaults;
+use super::faults::congestion::Congestion;
 use super::faults::incidents::{Incident, IncidentProgress, RESERVE_BYTES};
 use super::network::{NetEvent, Network};
 use super::node::{Node, NodeEvent, NodeOutput};
@@ -64,11 +65,12 @@ pub struct Report {
 }
 
 /// Names of the counters that count faults.
-const FAULT_COUNTERS: [&str; 24] = [
+const FAULT_COUNTERS: [&str; 25] = [
     "at the last write of the start",
     "bit rot",
     "clean stop",
     "clock jump",
+    "congestion",
     "crash at a write",
     "crash in or after a start",
     "cut off",
@@ -133,6 +135,8 @@ pub enum WorldEvent {
     Resume(usize),
     /// The network heals, unless a newer network partition has started.
     Heal(u64),
+    /// The shards learn that the network is congested.
+    ReportCongestion,
     /// The operator undoes a mistake.
     UndoMistake,
     /// A network event.
@@ -152,6 +156,7 @@ pub struct World {
     pub(crate) model: Model,
     pub(crate) clients: Clients,
     pub(crate) active_faults: ActiveFaults,
+    pub(crate) congestion: Congestion,
     pub(crate) incident: IncidentProgress,
     pub(crate) mistake: super::faults::mistakes::OperatorMistake,
     pub(crate) liveness: super::faults::liveness::Liveness,
@@ -241,6 +246,7 @@ impl World {
         Self {
             clients: Clients::new(&mut rng, &plan),
             active_faults: ActiveFaults::new(&plan, &mut rng),
+            congestion: Congestion::new(plan.seed),
             incident: IncidentProgress::default(),
             mistake: Default::default(),
             liveness: Default::default(),
@@ -373,6 +379,10 @@ impl World {
             }
             Some(WorldEvent::Network(event)) => {
                 self.network_step(event);
+                Ok(())
+            }
+            Some(WorldEvent::ReportCongestion) => {
+                self.report_congestion();
                 Ok(())
             }
             Some(WorldEvent::UndoMistake) => {

@@ -173,6 +173,14 @@ fn fresh_seeds_of_overload() {
     });
 }
 
+/// A saturated network must depose no leader. The large mode combines it with other faults.
+#[test]
+fn fresh_seeds_of_congestion() {
+    run_fresh_seeds(SINGLE_NODE_STEPS / 4, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::Congestion)
+    });
+}
+
 /// Write caching, with kills and power cuts just after early acknowledgements.
 #[test]
 fn fresh_seeds_of_outages() {

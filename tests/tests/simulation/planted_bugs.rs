@@ -26,6 +26,14 @@ fn planted_bugs_of_lasting_faults_are_found() {
     });
 }
 
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_congestion_are_found() {
+    assert_planted_bug_is_detected(PlantedBug::Internal(InternalBug::CongestionIgnored), 0, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::Congestion)
+    });
+}
+
 /// Each planted bug must be detected. Otherwise the simulator would also miss similar real bugs.
 #[test]
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]

@@ -242,6 +242,8 @@ pub enum InternalBug {
     ReturnedNodeAccepted,
     /// Retention and compaction follow settings that were changed while the node could not hear of it.
     OutdatedSettingsApplied,
+    /// Raft's timers run at full speed while heartbeats wait behind records.
+    CongestionIgnored,
 }
 
 #[cfg(debug_assertions)]

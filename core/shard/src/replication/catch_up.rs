@@ -2,13 +2,16 @@
 //!
 //! The followers' acknowledgements pace the reads. Raft's own flow control limits each group separately.
 //! Together, the groups could exceed a follower's memory budget or the send queue, which causes retransmissions.
+//!
+//! Reads for followers behind a congested network have a strict window of their own, because all other messages to those
+//! nodes wait behind them. It is as large as what producers have in flight, so that neither starves the other.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use chronik_raft::driver::EntryFetch;
 use chronik_wal::entry::LogEntry;
 use chronik_wal::partition::FileDone;
-use chronik_wal::types::{RaftGroupId, RaftIndex};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 
 use super::Replication;
 use crate::context::ShardContext;
@@ -29,6 +32,15 @@ const FULL_WINDOW_BYTES_PER_S: u64 = 64 << 20;
 /// Number of recent reads that the window covers.
 const TRACKED_READS_MAX: usize = 64;
 
+/// The size of a read for a congested follower. The window of such reads holds at least two.
+const CONGESTED_READ_BYTES: u64 = 256 << 10;
+
+/// Time after which such a read leaves its window without an acknowledgement, because it may have been dropped.
+const CONGESTED_READ_TIMEOUT_MS: u64 = 2_000;
+
+/// Interval at which that window is checked while it is full.
+const CONGESTED_CHECK_MS: u64 = 5;
+
 /// The state of file reads for followers.
 #[derive(Debug, Default)]
 pub struct CatchUp {
@@ -37,6 +49,19 @@ pub struct CatchUp {
     /// When the next read may begin.
     next_read_at_ms: u64,
     unacknowledged: VecDeque<SentRead>,
+    /// Until when the network to each node counts as congested.
+    pub(super) congested_until_ms: BTreeMap<NodeId, u64>,
+    /// Reads that wait for the window of the congested followers.
+    congested_waiting: VecDeque<(PeerId, EntryFetch)>,
+    congested_window: Vec<CongestedRead>,
+}
+
+#[derive(Debug)]
+struct CongestedRead {
+    group: RaftGroupId,
+    follower: PeerId,
+    first: RaftIndex,
+    started_ms: u64,
 }
 
 #[derive(Debug)]
@@ -59,12 +84,48 @@ impl CatchUp {
         }
         self.unacknowledged.push_back(read);
     }
+
+    /// Returns the follower that has requested a read, if its node is congested. That is the one closest to those entries.
+    fn congested_follower(&mut self, context: &ShardContext, fetch: &EntryFetch) -> Option<PeerId> {
+        self.congested_until_ms.retain(|_, until_ms| *until_ms > context.now.mono_ms);
+        if self.congested_until_ms.is_empty() {
+            return None;
+        }
+        let lagging = context.driver.progress(fetch.group).into_iter().filter(|one| one.matched < fetch.low);
+        let (member, node) = lagging
+            .filter_map(|one| Some((one, context.reachable_node(fetch.group, one.peer)?)))
+            .max_by_key(|(one, _)| one.matched)?;
+        self.congested_until_ms.contains_key(&node).then_some(member.peer)
+    }
+
+    /// Returns the next read for a congested follower, if their window has space for it.
+    fn pop_congested(&mut self, context: &ShardContext) -> Option<EntryFetch> {
+        self.congested_waiting.front()?;
+        let now_ms = context.now.mono_ms;
+        self.congested_window.retain(|read| {
+            let members = context.driver.progress(read.group);
+            now_ms < read.started_ms + CONGESTED_READ_TIMEOUT_MS
+                && members.iter().any(|one| one.peer == read.follower && one.matched < read.first)
+        });
+        let window_bytes =
+            (context.driver.uncommitted_bytes() as u64).clamp(2 * CONGESTED_READ_BYTES, WINDOW_BYTES);
+        let is_full = self.congested_window.len() as u64 >= window_bytes / CONGESTED_READ_BYTES;
+        if is_full && self.congested_until_ms.values().any(|until_ms| *until_ms > now_ms) {
+            return None;
+        }
+        let (follower, fetch) = self.congested_waiting.pop_front()?;
+        if !is_full {
+            let (group, first) = (fetch.group, fetch.low);
+            self.congested_window.push(CongestedRead { group, follower, first, started_ms: now_ms });
+        }
+        Some(EntryFetch { bytes_max: fetch.bytes_max.min(CONGESTED_READ_BYTES), ..fetch })
+    }
 }
 
 impl Replication {
     /// Queues a read that Raft has requested, because a follower needs entries that are only in the files.
     pub(crate) fn read_for_follower(&mut self, context: &mut ShardContext, fetch: EntryFetch) {
-        if self.catch_up.waiting.len() >= CATCH_UPS_WAITING_MAX {
+        if self.catch_up.waiting.len() + self.catch_up.congested_waiting.len() >= CATCH_UPS_WAITING_MAX {
             // Raft requests the entries again when the follower next responds.
             return context.driver.on_entries_fetched(fetch.group, fetch.low, Vec::new());
         }
@@ -76,6 +137,14 @@ impl Replication {
     pub(crate) fn start_queued_catch_ups(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         while self.catch_up.reads_in_flight < CATCH_UP_READS_MAX {
+            if let Some(fetch) = self.catch_up.pop_congested(context) {
+                self.start_catch_up(context, fetch);
+                continue;
+            }
+            if !self.catch_up.congested_waiting.is_empty() {
+                // Equal times share one timer.
+                context.set_timer((now_ms + 1).next_multiple_of(CONGESTED_CHECK_MS), Timer::CatchUp);
+            }
             if self.catch_up.waiting.is_empty() {
                 return;
             }
@@ -83,7 +152,10 @@ impl Replication {
                 return context.set_timer(self.catch_up.next_read_at_ms, Timer::CatchUp);
             }
             if let Some(fetch) = self.catch_up.waiting.pop_front() {
-                self.start_catch_up(context, fetch);
+                match self.catch_up.congested_follower(context, &fetch) {
+                    Some(follower) => self.catch_up.congested_waiting.push_back((follower, fetch)),
+                    None => self.start_catch_up(context, fetch),
+                }
             }
         }
     }

@@ -41,6 +41,8 @@ pub(crate) struct Cluster {
     messages: VecDeque<InTransit>,
     /// Messages for which this returns true are dropped.
     pub(crate) drop_filter: Option<DropFilter>,
+    /// Whether messages stay in transit.
+    pub(crate) holds_messages: bool,
 }
 
 impl Index<i32> for Cluster {
@@ -100,6 +102,7 @@ impl Cluster {
             cut: BTreeSet::new(),
             messages: VecDeque::new(),
             drop_filter: None,
+            holds_messages: false,
         };
         for node in &node_ids {
             cluster.connect_node(*node);
@@ -232,7 +235,7 @@ impl Cluster {
     fn deliver(&mut self) -> bool {
         let mut delivered = false;
         for (from, to, message) in std::mem::take(&mut self.messages) {
-            if self.paused.contains(&to) {
+            if self.holds_messages || self.paused.contains(&to) {
                 self.messages.push_back((from, to, message));
                 continue;
             }

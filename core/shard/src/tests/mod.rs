@@ -6,6 +6,7 @@ mod caching;
 mod cluster;
 mod cluster_rig;
 mod compaction;
+mod congestion;
 mod controller;
 mod creation;
 mod deletions;

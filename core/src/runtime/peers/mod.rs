@@ -9,7 +9,7 @@
 //!
 //! Reading order: `peers/wire/mod.rs` (frame contents), `peers/members/mod.rs` (which nodes to connect to), this file,
 //! `presence.rs` (whether a node is currently alive), `admission.rs` (whether this one was removed), `directory_check.rs`
-//! (whether it may refuse others), `relay.rs` (the requests of a console).
+//! (whether it may refuse others), `congestion.rs` (whether messages are late), `relay.rs` (the requests of a console).
 //!
 //! Invariants:
 //! - Sending never waits. If a connection's send queue is full, the frame is dropped and counted, and Raft
@@ -21,6 +21,7 @@ pub(crate) use members::address;
 pub(crate) use presence::NodeProbe;
 
 mod admission;
+mod congestion;
 mod directory_check;
 mod members;
 mod presence;
@@ -31,7 +32,7 @@ mod wire;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 
 use chronik_net::acceptor::Accepted;
@@ -54,6 +55,7 @@ use chronik_wal::types::{NodeId, PeerId, ShardId};
 use uuid::Uuid;
 
 use self::admission::{Admission, Exclusion, PeerResponse};
+use self::congestion::ReportedCongestion;
 use self::directory_check::DirectoryCheck;
 use self::members::Addresses;
 use self::vote_gate::VoteGate;
@@ -97,6 +99,7 @@ pub struct PeerNetwork {
     configured_peers: BTreeMap<NodeId, Endpoint>,
     /// Whether a malformed frame has already been logged.
     is_malformed_logged: AtomicBool,
+    next_congestion_log_ms: AtomicU64,
     /// The console's requests to other nodes.
     pending_relays: relay::PendingRelays,
 }
@@ -132,6 +135,7 @@ impl PeerNetwork {
             append_bytes_max: usize::MAX,
             configured_peers: configured,
             is_malformed_logged: AtomicBool::new(false),
+            next_congestion_log_ms: AtomicU64::new(0),
             pending_relays: relay::PendingRelays::default(),
         })
     }
@@ -202,6 +206,7 @@ enum ReportedState {
 struct Outgoing {
     link: Link,
     address: Arc<str>,
+    congestion: Cell<ReportedCongestion>,
 }
 
 /// The peer connections of one shard.
@@ -462,7 +467,10 @@ impl Peers {
                     if let Some(configured_endpoint) = network.configured_peers.get(node) {
                         link.set_fallback_address(&members::address(configured_endpoint));
                     }
-                    outgoing.insert(*node, Outgoing { link, address: address.clone() });
+                    outgoing.insert(
+                        *node,
+                        Outgoing { link, address: address.clone(), congestion: Cell::default() },
+                    );
                 }
             }
         }

@@ -203,6 +203,8 @@ impl World {
                 Reply::Fetch(_) => self.nodes[pending.node].resumed_us.max(*since_us),
                 _ => *since_us,
             };
+            // The news of another leader may wait in a congested network.
+            let known_since_us = known_since_us.max(self.congestion.reported_until_us);
             // A request that was sent before the deadline may be served from the state at the time of
             // sending, so only later requests count as violations.
             if is_served && known_since_us + STALE_LEADER_US_MAX < pending.requested_us {

@@ -1,8 +1,9 @@
 //! Fault injection: process and machine crashes, disk errors, full and slow disks, shard count changes,
-//! network partitions, paused processes and clock jumps.
+//! network partitions, congestion, paused processes and clock jumps.
 //!
 //! Every crash must have an injected cause. A node that exits or fails to start without one fails the run.
 
+pub(crate) mod congestion;
 pub(crate) mod incidents;
 pub(crate) mod liveness;
 pub(crate) mod mistakes;
@@ -129,6 +130,7 @@ impl World {
             _ => self.rng.random_range(20_000..1_200_000),
         };
         self.queue.schedule_after(next_us, WorldEvent::FaultStep);
+        self.maybe_congest();
         let node = self.rng.random_range(0..self.plan.nodes);
         let node_faults = &mut self.active_faults.nodes[node];
         if node_faults.has_disk_fault {
@@ -608,6 +610,7 @@ impl World {
         self.undo_mistake();
         self.active_faults.crashes_left = 0;
         self.network.delay_us_max = 400;
+        self.congestion.end();
         for node in 0..self.plan.nodes {
             self.active_faults.nodes[node].crash_cause = None;
             self.active_faults.nodes[node].has_disk_fault = false;

@@ -48,6 +48,9 @@ const SETTLING_US_MAX: u64 = 90_000_000;
 /// Time after which a fault must show in the health conditions.
 const HEALTH_DELAY_US: u64 = 1_200_000;
 
+/// Lower seeds have no congestion, so that the known seeds of planted bugs and of past failures stay valid.
+const FIRST_CONGESTED_SEED: u64 = 600_000;
+
 /// Interval at which the operator looks at the cluster.
 const INSPECTION_US: u64 = 200_000;
 
@@ -136,6 +139,7 @@ impl RunPlan {
             clock_jumps: false,
             has_leader_rebalance: seed.is_multiple_of(7),
             has_resharding: seed.is_multiple_of(4),
+            has_congestion: seed >= FIRST_CONGESTED_SEED && seed % 11 < 4,
             ..Self::fixed_cluster(seed, nodes)
         }
     }
@@ -143,7 +147,7 @@ impl RunPlan {
     /// Returns a plan of the large mode in which a replaced leader resumes to find its own members assigned again.
     #[must_use]
     pub fn late_cancels(seed: u64) -> Self {
-        Self { has_late_cancels: true, network_partitions: false, ..Self::large(seed) }
+        Self { has_late_cancels: true, network_partitions: false, has_congestion: false, ..Self::large(seed) }
     }
 
     /// Returns a plan of the large mode in which the nodes that are given up return.
@@ -155,7 +159,7 @@ impl RunPlan {
     /// Returns a plan of the large mode in which a node has outdated settings, by which every record has expired.
     #[must_use]
     pub fn lifted_retention(seed: u64) -> Self {
-        Self { has_lifted_retention: true, ..Self::large(seed) }
+        Self { has_lifted_retention: true, has_congestion: false, ..Self::large(seed) }
     }
 }
 
@@ -256,6 +260,10 @@ impl World {
 
     /// Returns what `cluster health` would complain about first.
     fn health_problem(&self, snapshot: &Snapshot) -> Option<String> {
+        // Congestion is no health condition, but it lets replicas in the ISR lag by more than `HEALTH_DELAY_US`.
+        if self.congestion.is_active(self.now_us()) {
+            return Some("the network is congested".to_owned());
+        }
         for node in snapshot.brokers.keys().map(|node| &self.nodes[node_number(*node)]) {
             if !node.is_up()
                 || node.is_paused

@@ -2,13 +2,17 @@
 //!
 //! As long as a healthy, connected majority exists, each operation of the `prober` must succeed within a bound. The
 //! nodes must report no health condition before the fault, and one that names the fault while it lasts.
+//!
+//! Congestion is the exception. It ends after a while, the bound applies from then on, and it must depose no leader.
 
 mod prober;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use chronik_core_health::{Condition, Kind, Severity};
 use chronik_core_shard::Partition;
+use chronik_raft::leadership::Leadership;
 use chronik_wal::disk::Disk as _;
 use chronik_wal::partition::log_path;
 use chronik_wal::types::{NodeId, RaftGroupId};
@@ -16,6 +20,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use self::prober::Prober;
+use crate::checks::replicas::ObservedLeader;
 use crate::setup::{DATA_DIR, node_number};
 use crate::world::{World, WorldEvent};
 
@@ -25,6 +30,12 @@ const FAULT_START_US: u64 = 12_000_000;
 
 /// Time for which the fault is observed.
 const FAULT_OBSERVATION_US: u64 = 30_000_000;
+
+/// Duration of congestion. The rest of the observation shows that the cluster recovers.
+const CONGESTION_US: u64 = 12_000_000;
+
+/// Time in office after which a leader must outlast congestion. A new partition may still move to its preferred replica.
+const ESTABLISHED_US: u64 = 2_000_000;
 
 /// Space that is left on a full disk: half of the reserve.
 const FREE_BYTES: u64 = 128 << 10;
@@ -58,6 +69,8 @@ pub enum LastingFault {
     LostDirectories,
     /// A partition is reassigned to one of its replicas, whose corruption no scrubber has found.
     CorruptReplicaKept,
+    /// The messages from one node, or between all nodes, arrive in bursts that are seconds apart.
+    Congestion,
 }
 
 #[derive(Default)]
@@ -67,6 +80,8 @@ pub(crate) struct Liveness {
     faulty_nodes: Option<Vec<usize>>,
     /// The corrupt files, with their node and contents.
     corrupt_files: Vec<(usize, PathBuf, Option<Vec<u8>>)>,
+    /// The leaders that must stay in office.
+    established_leaders: BTreeMap<RaftGroupId, ObservedLeader>,
     has_crashed: bool,
     is_done: bool,
 }
@@ -89,6 +104,12 @@ impl World {
                 self.pause(node);
                 let pause_us = self.rng.random_range(50_000..900_000);
                 self.queue.schedule_after(pause_us, WorldEvent::Resume(node));
+            }
+            Some(_) if fault == LastingFault::Congestion => {
+                self.check_established_leaders()?;
+                if self.congestion.is_active(now_us) {
+                    self.liveness.prober.restart_time_limit(now_us);
+                }
             }
             Some(_) if fault == LastingFault::Overloaded => {
                 if let Some(item) = self.health_conditions().iter().find(|item| item.is(Kind::DiskStalled)) {
@@ -178,6 +199,11 @@ impl World {
                 self.liveness.prober.queue_reassignment_to(node);
                 faulty_nodes.clear();
             }
+            LastingFault::Congestion => {
+                self.liveness.established_leaders = self.established_leaders();
+                self.congest(CONGESTION_US);
+                faulty_nodes.clear();
+            }
             LastingFault::LostDirectories => {
                 self.remove_directories(node);
                 faulty_nodes.clear();
@@ -187,6 +213,34 @@ impl World {
             self.count("hung disk");
         }
         self.liveness.faulty_nodes = Some(faulty_nodes);
+    }
+
+    fn leadership_on(&self, node: usize, group: RaftGroupId) -> Option<Leadership> {
+        self.nodes[node].shards.iter().find_map(|host| host.shard.driver().leadership(group))
+    }
+
+    fn established_leaders(&self) -> BTreeMap<RaftGroupId, ObservedLeader> {
+        let groups = self.nodes[0].shards.iter().flat_map(|host| host.shard.partitions().keys());
+        groups
+            .filter_map(|group| Some((*group, self.observer.leader(*group)?)))
+            .filter(|(_, leader)| leader.since_us + ESTABLISHED_US <= self.now_us())
+            .collect()
+    }
+
+    /// Checks that each established leader still leads in the same term. Looking now and then is enough, because a leader that
+    /// has stepped down cannot return in that term.
+    fn check_established_leaders(&self) -> Result<(), String> {
+        for (&group, &ObservedLeader { node, term, .. }) in &self.liveness.established_leaders {
+            let found = self.leadership_on(node, group);
+            let is_deleted = (0..self.nodes.len()).any(|one| self.leadership_on(one, group).is_none());
+            if found != Some(Leadership::Leader { term }) && !is_deleted {
+                return Err(format!(
+                    "congestion has deposed node {node}, which led group {group} in term {}: {found:?}",
+                    term.0
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn remove_directories(&mut self, node_index: usize) {
@@ -263,6 +317,7 @@ impl World {
             | LastingFault::Corruption
             | LastingFault::CrashDuringRepair
             | LastingFault::CorruptReplicaKept
+            | LastingFault::Congestion
             | LastingFault::LostDirectories => {
                 return self.expect_no_condition();
             }

@@ -78,6 +78,11 @@ impl Prober {
         self.operations.push_back(Operation::ReassignToNode(node));
     }
 
+    /// Lets the time limit of the current operation begin no earlier than now.
+    pub(super) fn restart_time_limit(&mut self, now_us: u64) {
+        self.operation_start_us = self.operation_start_us.max(now_us);
+    }
+
     fn plan_round(&mut self) {
         use Operation::*;
         match self.rounds {

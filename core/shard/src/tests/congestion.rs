@@ -1,0 +1,116 @@
+//! Tests of elections while the messages between nodes wait behind records.
+
+use chronik_net_codec::ErrorCode;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::*;
+use crate::ShardLimits;
+use crate::message::Acks;
+
+/// Tells every node that all others are congested for the next minute.
+fn report_congestion(cluster: &mut Cluster) {
+    let until_ms = cluster.now.mono_ms + 60_000;
+    for node in cluster.node_ids() {
+        for other in cluster.node_ids().into_iter().filter(|other| *other != node) {
+            cluster[node].shard.on_node_congested(NodeId(other), until_ms);
+        }
+    }
+}
+
+fn hold_messages(cluster: &mut Cluster, ms: u64) {
+    cluster.holds_messages = true;
+    cluster.advance(ms);
+    cluster.holds_messages = false;
+}
+
+fn leaderships(cluster: &Cluster, group: RaftGroupId) -> Vec<Option<Leadership>> {
+    cluster.node_ids().into_iter().map(|node| cluster[node].shard.context.driver.leadership(group)).collect()
+}
+
+#[test]
+fn late_messages_depose_no_leader_while_the_network_is_congested() {
+    for is_reported in [true, false] {
+        let (mut cluster, group, leader) = Cluster::with_topic();
+        if is_reported {
+            report_congestion(&mut cluster);
+        }
+        cluster.produce(leader, group, small_batch(), Acks::All);
+        let (before, call) =
+            (leaderships(&cluster, group), cluster.send_produce(leader, group, small_batch(), Acks::All));
+        hold_messages(&mut cluster, 4_000);
+        assert_eq!(leaderships(&cluster, group) == before, is_reported);
+        if is_reported {
+            cluster.advance(10);
+            assert_eq!(cluster.take_produce_outcome(leader, call).unwrap().error, ErrorCode::None);
+        }
+    }
+}
+
+#[test]
+fn catching_up_does_not_fill_a_congested_network() {
+    let limits = ShardLimits { tail_bytes_max: 2 << 20, ..Setup::default().limits };
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
+    let behind = cluster.other_running_nodes(leader)[0];
+    cluster.kill(behind, true);
+    for _ in 0..80 {
+        assert_eq!(cluster.produce(leader, group, batch_of_size(100_000), Acks::All).error, ErrorCode::None);
+    }
+    // Appends that never arrive stand for those in a long queue.
+    super::acks::withhold_entries(&mut cluster, behind, group);
+    cluster.restart(behind);
+    report_congestion(&mut cluster);
+    cluster.advance(1_500);
+    let read_bytes = cluster[leader].shard.context.metrics.catch_up_bytes.get();
+    assert!((1..=600_000).contains(&read_bytes), "{read_bytes}");
+    cluster.drop_filter = None;
+    cluster.wait_until("the follower has caught up", |cluster| cluster.high_watermark(behind, group) == 80);
+}
+
+#[test]
+fn congestion_does_not_keep_a_silent_leader_in_office() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    report_congestion(&mut cluster);
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    cluster.send_produce(leader, group, small_batch(), Acks::All);
+    hold_messages(&mut cluster, 12_500);
+    assert!(leaderships(&cluster, group).iter().all(|one| matches!(one, Some(Leadership::Unknown { .. }))));
+}
+
+#[test]
+fn a_leader_that_fails_or_is_suspended_during_congestion_is_replaced_promptly() {
+    for is_suspended in [false, true] {
+        let (mut cluster, group, leader) = Cluster::with_topic();
+        report_congestion(&mut cluster);
+        cluster.produce(leader, group, small_batch(), Acks::All);
+        let term = cluster[leader].shard.context.leader_term(group).ok();
+        if is_suspended {
+            cluster.pause(leader);
+            cluster.advance(1_000);
+            cluster.resume(leader);
+        } else {
+            cluster.kill(leader, false);
+            cluster.notify_node_down(NodeId(leader), false);
+        }
+        cluster.advance(1_000);
+        let next = cluster.current_leader(group).expect("an election has ended");
+        assert!(cluster[next].shard.context.leader_term(group).ok() > term);
+    }
+}
+
+#[test]
+fn an_election_ends_although_each_message_takes_longer_than_the_election_timeout() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    report_congestion(&mut cluster);
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    cluster.kill(leader, true);
+    // The pre-vote, the vote and the first entry take a round trip each, which leaves no time for a split vote.
+    let has_leader = (0..9).any(|_| {
+        hold_messages(&mut cluster, 1_500);
+        cluster.step();
+        cluster.current_leader(group).is_some()
+    });
+    assert!(has_leader);
+}
