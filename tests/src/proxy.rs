@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -35,6 +35,8 @@ const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of bytes forwarded at once.
 const CHUNK_BYTES: usize = 64 << 10;
+/// Maximum number of bytes forwarded at once while the rate is limited.
+const PACKET_BYTES: usize = 4 << 10;
 /// Maximum number of delayed chunks queued in one direction.
 const DELAYED_CHUNKS_MAX: usize = 256;
 
@@ -51,6 +53,8 @@ pub struct NetworkFault {
 #[derive(Debug, Default)]
 pub struct NetworkFaults {
     table: Mutex<BTreeMap<(i32, i32), NetworkFault>>,
+    /// The rate of each connection, or 0 for no limit.
+    bytes_per_second: AtomicU32,
 }
 
 impl NetworkFaults {
@@ -87,8 +91,27 @@ impl NetworkFaults {
         self.set(other, one, NetworkFault { is_blocked: false, delay });
     }
 
-    /// Removes all cuts and delays.
+    /// Limits the rate of every connection. Internal.
+    #[doc(hidden)]
+    pub fn limit_rate(&self, bytes_per_second: u32) {
+        self.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
+    }
+
+    /// Writes a chunk at the rate of a connection.
+    fn write_paced(&self, mut output: &TcpStream, chunk: &[u8]) -> std::io::Result<()> {
+        let rate = self.bytes_per_second.load(Ordering::Relaxed);
+        if rate == 0 {
+            return output.write_all(chunk);
+        }
+        chunk.chunks(PACKET_BYTES).try_for_each(|packet| {
+            std::thread::sleep(Duration::from_secs(packet.len() as u64) / rate);
+            output.write_all(packet)
+        })
+    }
+
+    /// Removes all cuts, delays and limits.
     pub fn heal(&self) {
+        self.limit_rate(0);
         self.table.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 }
@@ -276,8 +299,7 @@ impl Shared {
                 for (due, chunk) in receiver {
                     std::thread::sleep(due.saturating_duration_since(Instant::now()));
                     self.wait_while_blocked(from);
-                    let mut output = output;
-                    if output.write_all(&chunk).is_err() {
+                    if self.network_faults.write_paced(output, &chunk).is_err() {
                         let _ = input.shutdown(Shutdown::Both);
                         return;
                     }

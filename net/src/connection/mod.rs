@@ -51,6 +51,7 @@ mod set;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod window;
 mod writer;
 
 pub use moving::{MovedConnection, ShardChannels};

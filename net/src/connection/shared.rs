@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use super::budget::RequestBudget;
 use super::pipeline::{Pipeline, Response};
+use super::window::RequestWindow;
 use super::{CloseReason, ConnectionConfig, ConnectionInfo, Outcome, ResponseBudget};
 use crate::rt::event::Event;
 use crate::rt::wakeup_timer::Outstanding;
@@ -32,6 +33,7 @@ pub(super) struct Shared {
     /// Number of bytes that this connection has charged to `response_budget`.
     unsent_bytes: Cell<usize>,
     pub(super) pipeline: RefCell<Pipeline>,
+    window: RefCell<RequestWindow>,
     pub(super) out_queue: RefCell<OutQueue>,
     /// Wakes the read side when a condition that a request is waiting for has changed.
     pub(super) reader_wakeup: Rc<Event>,
@@ -71,6 +73,7 @@ impl Shared {
             response_budget,
             unsent_bytes: Cell::new(0),
             pipeline: RefCell::default(),
+            window: RefCell::default(),
             out_queue,
             reader_wakeup: Rc::default(),
             response_ready: Event::new(),
@@ -149,7 +152,11 @@ impl Shared {
         if pipeline.in_flight_count() == 0 {
             *self.wakeup_timer_guard.borrow_mut() = Some(wakeup_timer::outstanding());
         }
-        pipeline.allocate_slot(request_bytes, pipelined)
+        let sequence = pipeline.allocate_slot(request_bytes, pipelined);
+        if pipelined {
+            self.window.borrow_mut().on_start(sequence, clock::monotonic_ms);
+        }
+        sequence
     }
 
     /// Completes a request. Completing it again has no effect.
@@ -170,6 +177,7 @@ impl Shared {
         };
         let is_idle = pipeline.in_flight_count() == 0;
         drop(pipeline);
+        self.window.borrow_mut().on_complete(sequence, clock::monotonic_ms);
         if is_idle {
             *self.wakeup_timer_guard.borrow_mut() = None;
         }
@@ -200,8 +208,10 @@ impl Shared {
     /// Whether a request of `request_bytes` may start.
     pub(super) fn may_start(&self, request_bytes: usize, pipelined: bool) -> bool {
         let pipeline = self.pipeline.borrow();
+        let total_bytes = pipeline.request_bytes() + request_bytes;
         let fits = pipeline.request_bytes() == 0
-            || pipeline.request_bytes() + request_bytes <= self.config.request_bytes_max;
+            || total_bytes <= self.config.request_bytes_max
+                && self.window.borrow().allows(total_bytes, clock::monotonic_ms);
         pipeline.may_start(pipelined)
             && fits
             && pipeline.len() < self.config.requests_max

@@ -7,14 +7,18 @@
 //! down is never waited for. The contact with a quorum is measured in real time (rule 22).
 
 use chronik_wal::types::{PeerId, RaftGroupId};
-use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
+use raft::{ProgressState, StateRole};
 
 use super::Driver;
+use super::throttle::has_backpressure_flag;
 use crate::group::Group;
 
 /// Factor by which the timers run slower. A default election timeout then takes 6 to 12 s, like the session of a Kafka broker.
 const SLOWDOWN: u64 = 20;
+
+/// Time after which an append that probes a congested follower is sent again.
+const PROBE_RETRY_MS: u64 = 2_000;
 
 /// A peer whose messages may be late.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +31,8 @@ pub(crate) struct CongestedPeer {
     abandoned_term: Option<u64>,
     /// The term in which this replica has given up its own pre-vote in favour of the peer's.
     yielded_term: Option<u64>,
+    /// When the leader last probed the peer with an append, if no response has come since.
+    probed_ms: Option<u64>,
 }
 
 impl Driver {
@@ -45,6 +51,7 @@ impl Driver {
                 silent_ticks: 0,
                 abandoned_term: None,
                 yielded_term: None,
+                probed_ms: None,
             }),
         }
     }
@@ -97,6 +104,30 @@ impl Group {
     pub(super) fn awaits_congested_candidate(&self, now_ms: u64) -> bool {
         self.node.raft.state == StateRole::Follower
             && self.congested_peers.iter().any(|one| one.until_ms > now_ms && self.awaits(one))
+    }
+
+    /// Returns whether a response must not make raft-rs send anything. It would repeat its probing append, with all its entries,
+    /// for every heartbeat that was queued ahead of the first one.
+    pub(super) fn would_repeat_probe(&mut self, from: PeerId, message: &Message, now_ms: u64) -> bool {
+        let raft = &self.node.raft;
+        let congested = self.congested_peers.iter_mut().find(|one| one.peer == from && one.until_ms > now_ms);
+        let Some(congested) =
+            congested.filter(|_| raft.state == StateRole::Leader && raft.term == message.term)
+        else {
+            return false;
+        };
+        let is_probing = || raft.prs().get(from.0).is_some_and(|one| one.state == ProgressState::Probe);
+        match message.get_msg_type() {
+            MessageType::MsgAppendResponse => congested.probed_ms = None,
+            MessageType::MsgHeartbeatResponse if is_probing() && !has_backpressure_flag(message) => {
+                if congested.probed_ms.is_some_and(|at_ms| now_ms < at_ms + PROBE_RETRY_MS) {
+                    return true;
+                }
+                congested.probed_ms = Some(now_ms);
+            }
+            _ => {}
+        }
+        false
     }
 
     /// Call this before raft-rs handles a peer's message.

@@ -30,7 +30,7 @@ impl Driver {
     }
 
     fn step_checked(&mut self, from: PeerId, group: RaftGroupId, message: Message) -> Result<(), StepError> {
-        let slot = self.slot_of(group).ok_or(StepError::UnknownGroup)?;
+        let (slot, now_ms) = (self.slot_of(group).ok_or(StepError::UnknownGroup)?, self.now_ms);
         let group = self.group_at(slot);
         // Pass the pending proposals to raft-rs first, because the guard compares the message with the end of
         // the log in raft-rs.
@@ -42,7 +42,8 @@ impl Driver {
             group.backpressured_peers.retain(|peer| *peer != from);
         }
         group.on_message_under_congestion(from, &message);
-        let result = match group.is_throttled_response(&message) {
+        let would_repeat_probe = group.would_repeat_probe(from, &message, now_ms);
+        let result = match would_repeat_probe || group.is_throttled_response(&message) {
             true => group.step_throttled_response(message),
             false => group.step(message),
         };

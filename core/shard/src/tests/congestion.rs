@@ -1,12 +1,15 @@
 //! Tests of elections while the messages between nodes wait behind records.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use chronik_net_codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::*;
 use crate::ShardLimits;
-use crate::message::Acks;
+use crate::message::{Acks, PeerMessage};
 
 /// Tells every node that all others are congested for the next minute.
 fn report_congestion(cluster: &mut Cluster) {
@@ -67,6 +70,28 @@ fn catching_up_does_not_fill_a_congested_network() {
     assert!((1..=600_000).contains(&read_bytes), "{read_bytes}");
     cluster.drop_filter = None;
     cluster.wait_until("the follower has caught up", |cluster| cluster.high_watermark(behind, group) == 80);
+}
+
+#[test]
+fn a_probing_append_is_not_repeated_at_every_heartbeat_during_congestion() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    let behind = cluster.other_running_nodes(leader)[0];
+    cluster.kill(behind, true);
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    let count = Rc::new(Cell::new(0));
+    let counter = count.clone();
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
+        let is_append = to.0 == behind
+            && matches!(message, PeerMessage::Raft { group: other, message } if *other == group && !message.entries.is_empty());
+        counter.set(counter.get() + usize::from(is_append));
+        is_append
+    }));
+    cluster.restart(behind);
+    report_congestion(&mut cluster);
+    cluster.advance(1_500);
+    assert!((1..=2).contains(&count.get()), "{count:?}");
+    cluster.drop_filter = None;
+    cluster.wait_until("the follower has caught up", |cluster| cluster.high_watermark(behind, group) == 1);
 }
 
 #[test]

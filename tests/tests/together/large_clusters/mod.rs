@@ -11,6 +11,7 @@ mod late_mounts;
 mod recovered_transactions;
 mod recoveries;
 mod repairs;
+mod saturation;
 mod tiered_logs;
 
 use std::collections::{BTreeMap, HashMap};

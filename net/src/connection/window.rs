@@ -1,0 +1,75 @@
+//! Reduces the request bytes that a connection has in flight while its requests take long. Pure; owned by one connection.
+//!
+//! If a disk or the network between nodes is saturated, more requests in flight add no throughput. They only fill the queues
+//! that other clients and Raft's heartbeats share. The window follows the latency of one request at a time.
+//!
+//! Invariant: a connection whose requests complete within `SLOW_MS` is never limited here.
+
+/// Latency from which the window has its minimum size.
+const SLOW_MS: u64 = 1_000;
+
+/// Latency below which the window doubles.
+const FAST_MS: u64 = 250;
+
+/// The smallest window: one request of a default Kafka producer.
+const BYTES_MIN: usize = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct RequestWindow {
+    bytes: usize,
+    /// The sequence number of the request that is being timed, and when it started.
+    timed_request: Option<(u64, u64)>,
+}
+
+impl Default for RequestWindow {
+    fn default() -> Self {
+        Self { bytes: usize::MAX, timed_request: None }
+    }
+}
+
+impl RequestWindow {
+    /// Returns whether this many bytes may be in flight.
+    pub(super) fn allows(&self, bytes: usize, now_ms: impl FnOnce() -> u64) -> bool {
+        bytes <= BYTES_MIN
+            || bytes <= self.bytes
+                && self.timed_request.is_none_or(|(_, started_ms)| now_ms() < started_ms + SLOW_MS)
+    }
+
+    /// Records the start of a pipelined request.
+    pub(super) fn on_start(&mut self, sequence: u64, now_ms: impl FnOnce() -> u64) {
+        self.timed_request.get_or_insert_with(|| (sequence, now_ms()));
+    }
+
+    pub(super) fn on_complete(&mut self, sequence: u64, now_ms: impl FnOnce() -> u64) {
+        let Some((_, started_ms)) = self.timed_request.take_if(|(timed, _)| *timed == sequence) else {
+            return;
+        };
+        match now_ms().saturating_sub(started_ms) {
+            ..FAST_MS => self.bytes = self.bytes.saturating_mul(2),
+            SLOW_MS.. => self.bytes = BYTES_MIN,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_closes_while_requests_are_slow_and_opens_again() {
+        let mut window = RequestWindow::default();
+        window.on_start(0, || 0);
+        window.on_start(1, || 500);
+        assert!(window.allows(32 << 20, || 999));
+        assert!(!window.allows(2 << 20, || 1_000) && window.allows(1 << 20, || 1_000));
+        window.on_complete(0, || 3_000);
+        window.on_complete(1, || 3_000);
+        assert!(!window.allows(2 << 20, || 3_000));
+        for sequence in 2..7 {
+            window.on_start(sequence, || 3_000);
+            window.on_complete(sequence, || 3_010);
+        }
+        assert!(window.allows(32 << 20, || 9_000));
+    }
+}
