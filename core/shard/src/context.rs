@@ -89,6 +89,8 @@ pub(crate) struct ShardContext {
     pub(super) snapshot: Arc<Snapshot>,
     /// Nodes whose peer connections are up.
     pub(super) nodes_up: BTreeSet<NodeId>,
+    /// Until when the network to each node counts as congested.
+    pub(super) congested_until_ms: BTreeMap<NodeId, u64>,
     /// Nodes to which a peer reports a stable connection (shard 0 only).
     pub(super) nodes_reached_by_peers: BTreeSet<NodeId>,
     /// The subset of `nodes_up` that runs an older chronik version ([`super::Event::OlderNode`]).

@@ -180,7 +180,7 @@ impl Shard {
             match timer {
                 Timer::Produce(slice) => self.clients.produce_timed_out(&mut self.context, slice),
                 Timer::Verification(group, producer_id) => {
-                    self.clients.verification_timed_out(&mut self.context, group, producer_id);
+                    self.clients.on_verification_timer(&mut self.context, group, producer_id);
                 }
                 Timer::Fetch(fetch) => self.clients.force_complete_fetch(&mut self.context, fetch),
                 Timer::Offsets(request) => self.clients.searches_timed_out(&mut self.context, Some(request)),

@@ -106,6 +106,13 @@ impl Group {
             && self.congested_peers.iter().any(|one| one.until_ms > now_ms && self.awaits(one))
     }
 
+    /// Returns whether a peer's responses are old ones from a queue. The peer gets no heartbeats any more, so it may already
+    /// follow another leader.
+    pub(super) fn is_draining_backlog(&self, peer: PeerId, now_ms: u64) -> bool {
+        self.congested_peers.iter().any(|one| one.peer == peer && one.until_ms > now_ms)
+            && self.is_unreachable(peer)
+    }
+
     /// Returns whether a response must not make raft-rs send anything. It would repeat its probing append, with all its entries,
     /// for every heartbeat that was queued ahead of the first one.
     pub(super) fn would_repeat_probe(&mut self, from: PeerId, message: &Message, now_ms: u64) -> bool {

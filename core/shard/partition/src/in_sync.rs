@@ -15,6 +15,8 @@ pub struct Follower {
     last_check_ms: u64,
     /// Whether the follower had the whole log at the last check.
     had_whole_log: bool,
+    /// An earlier end of the log that the follower has yet to reach, and the time at which it was the end.
+    pending_log_end: Option<(RaftIndex, u64)>,
 }
 
 impl Follower {
@@ -35,6 +37,17 @@ impl Follower {
             self.caught_up_ms = self.caught_up_ms.max(Some(self.last_check_ms));
         }
         (self.last_check_log_end, self.last_check_ms) = (end, now_ms);
+    }
+
+    /// Complements [`Self::update`] for a follower that is always more than one check behind, as under steady load on a slow
+    /// network. If `is_eligible`, reaching an earlier end of the log counts as being caught up at that time. Internal.
+    #[doc(hidden)]
+    pub fn track_steady_lag(&mut self, matched: RaftIndex, end: RaftIndex, now_ms: u64, is_eligible: bool) {
+        let reached = self.pending_log_end.take_if(|(pending_end, _)| matched >= *pending_end);
+        self.caught_up_ms = self.caught_up_ms.max(reached.filter(|_| is_eligible).map(|(_, at_ms)| at_ms));
+        if matched < end {
+            self.pending_log_end.get_or_insert((end, now_ms));
+        }
     }
 }
 
@@ -65,3 +78,27 @@ impl IsrState {
 
 #[doc(hidden)]
 pub use crate::former::in_sync::*;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns for how long a follower has not counted as caught up, after a minute in which it was always `lag_ms` behind.
+    fn measured_lag_ms(lag_ms: u64, is_eligible: bool) -> u64 {
+        let mut follower = Follower::caught_up_at(Some(0));
+        for now_ms in (100..=60_000u64).step_by(100) {
+            let (matched, end) = (RaftIndex(now_ms.saturating_sub(lag_ms)), RaftIndex(now_ms));
+            follower.update(matched, end, now_ms);
+            follower.track_steady_lag(matched, end, now_ms, is_eligible);
+        }
+        60_000 - follower.caught_up_ms.unwrap()
+    }
+
+    #[test]
+    fn a_steady_lag_does_not_add_up() {
+        for lag_ms in [100, 200, 3_000, 12_000] {
+            assert!((lag_ms..=2 * lag_ms).contains(&measured_lag_ms(lag_ms, true)), "{lag_ms}");
+        }
+        assert_eq!(measured_lag_ms(3_000, false), 60_000);
+    }
+}

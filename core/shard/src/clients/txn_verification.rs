@@ -10,7 +10,7 @@
 //! (`wal::producer_state`).
 //!
 //! Bounds: waiting batches count against the shard's memory budget, and each verification times out after
-//! [`TIMEOUT_MS`].
+//! [`TIMEOUT_MS`], or [`CONGESTED_TIMEOUT_MS`] on a congested network.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use chronik_core_coordinator::transaction::ProducerIdAndEpoch;
 use chronik_core_coordinator::{GroupRequest, RequestKind};
 use chronik_core_metadata::names::TRANSACTION_STATE;
 use chronik_net_codec::ErrorCode;
-use chronik_wal::types::RaftGroupId;
+use chronik_wal::types::{NodeId, RaftGroupId};
 use kafka_protocol::ResponseError;
 
 use super::ClientRequests;
@@ -33,6 +33,10 @@ use crate::message::{
 /// Timeout for the coordinator's response. The coordinator may first have to wait for the previous
 /// transaction to end. Clients retry after a timeout.
 const TIMEOUT_MS: u64 = 2_000;
+
+/// The timeout while the network to the coordinator is congested, because a retry would be just as late. It is shorter than
+/// the request timeout of clients.
+const CONGESTED_TIMEOUT_MS: u64 = 24_000;
 
 /// First TxnOffsetCommit version in which the client relies on the coordinators to add the partition.
 const IMPLICIT_ADD_MIN_VERSION: i16 = 5;
@@ -50,6 +54,9 @@ enum UnverifiedWrite {
 struct PendingVerification {
     number: u64,
     transaction: Arc<ProduceTransaction>,
+    /// The coordinator's node when the request was sent.
+    node: Option<NodeId>,
+    sent_ms: u64,
     deadline_ms: u64,
     waiting: VecDeque<UnverifiedWrite>,
 }
@@ -150,8 +157,14 @@ impl ClientRequests {
         let coordinator = coordinator.and_then(|(_, view)| Some((view.group, view.leader?.node)));
         // Without a coordinator the verification times out immediately, and the client retries later.
         let deadline_ms = context.now.mono_ms + coordinator.map_or(0, |_| TIMEOUT_MS);
-        let pending =
-            PendingVerification { number, transaction, deadline_ms, waiting: VecDeque::from([waiting]) };
+        let pending = PendingVerification {
+            number,
+            transaction,
+            node: coordinator.map(|(_, node)| node),
+            sent_ms: context.now.mono_ms,
+            deadline_ms,
+            waiting: VecDeque::from([waiting]),
+        };
         self.verifications.pending.insert((group, producer.id), pending);
         context.set_timer(deadline_ms, Timer::Verification(group, producer.id));
         if let Some((to, node)) = coordinator {
@@ -178,8 +191,9 @@ impl ClientRequests {
         let Some(partition) = context.partitions.get_mut(&group) else { return Vec::new() };
         let mut error = error;
         if error == ErrorCode::None && !partition.producers.complete_verification(producer_id, number) {
-            // The transaction ended while it was being verified.
-            error = ErrorCode::InvalidTxnState;
+            // A marker was written meanwhile. It may be a late repetition of the previous transaction's, so the client
+            // must retry. If this transaction has ended, the coordinator then says so.
+            error = ErrorCode::CoordinatorNotAvailable;
         }
         if error == ErrorCode::None
             && partition.producers.missing_marker(producer_id).is_some()
@@ -207,13 +221,29 @@ impl ClientRequests {
         verified
     }
 
-    /// Handles a verification that has timed out.
-    pub(crate) fn verification_timed_out(
+    /// Ends a verification at its deadline, unless the response is probably just late.
+    pub(crate) fn on_verification_timer(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
         producer_id: i64,
     ) {
+        let Some(pending) = self.verifications.pending.get_mut(&(group, producer_id)) else { return };
+        let now_ms = context.now.mono_ms;
+        let coordinator = context.snapshot.coordinator_partition(TRANSACTION_STATE, &pending.transaction.id);
+        let is_late = coordinator
+            .and_then(|(_, view)| view.leader)
+            .is_some_and(|leader| pending.node == Some(leader.node) && context.is_congested(leader.node));
+        if is_late && now_ms < pending.sent_ms + CONGESTED_TIMEOUT_MS {
+            pending.deadline_ms = now_ms + TIMEOUT_MS;
+            context.set_timer(pending.deadline_ms, Timer::Verification(group, producer_id));
+        } else {
+            self.verification_timed_out(context, group, producer_id);
+        }
+    }
+
+    /// Handles a verification that has timed out.
+    fn verification_timed_out(&mut self, context: &mut ShardContext, group: RaftGroupId, producer_id: i64) {
         let Some(pending) = self.verifications.pending.remove(&(group, producer_id)) else { return };
         if let Some(partition) = context.partitions.get_mut(&group) {
             partition.producers.cancel_verification(producer_id, pending.number);

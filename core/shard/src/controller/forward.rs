@@ -371,12 +371,8 @@ impl ControllerHost {
 
     /// Requests the latest metadata for a coordinator of this node (shard 0 only).
     pub(crate) fn request_metadata(&mut self, context: &mut ShardContext, wait: MetadataWait) {
-        self.submit(
-            context,
-            Requester::Coordinator(wait),
-            ControllerRequest::READ_BARRIER,
-            METADATA_TIMEOUT_MS,
-        );
+        let timeout_ms = METADATA_TIMEOUT_MS * context.timeout_factor();
+        self.submit(context, Requester::Coordinator(wait), ControllerRequest::READ_BARRIER, timeout_ms);
     }
 
     /// Sends the response to another node's request.

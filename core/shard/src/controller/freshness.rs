@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use chronik_core_metadata::forward::{ForwardReply, ForwardRequest, encode_request};
-use chronik_core_metadata::freshness::{Freshness, FreshnessCheck};
+use chronik_core_metadata::freshness::{Freshness, FreshnessCheck, STALENESS_MAX_MS};
 use chronik_net_codec::peer_protocol::SECURITY_FROM;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 
@@ -55,12 +55,14 @@ impl ControllerHost {
 
     fn request_log_ends(&mut self, context: &mut ShardContext, local_peer: PeerId) {
         let now_ms = context.now.mono_ms;
-        if self.freshness_check.as_ref().is_none_or(|check| check.is_next_due(now_ms)) {
+        if self.freshness_checks.last().is_none_or(|check| check.is_next_due(now_ms)) {
             let Some(end) = context.driver.last_index(RaftGroupId::METADATA) else { return };
-            self.freshness_check =
-                Some(FreshnessCheck::new(self.forwards.new_query_id(), now_ms, local_peer, end));
+            // On a congested network, the responses to a check arrive after later ones have begun.
+            self.freshness_checks.retain(|check| now_ms < check.started_ms() + STALENESS_MAX_MS);
+            let number = self.forwards.new_query_id();
+            self.freshness_checks.push(FreshnessCheck::new(number, now_ms, local_peer, end));
         }
-        let Some(check) = &mut self.freshness_check else { return };
+        let Some(check) = self.freshness_checks.last_mut() else { return };
         if !self.freshness.is_fresh(now_ms) {
             check.allow_resend(now_ms);
         }
@@ -75,11 +77,11 @@ impl ControllerHost {
         }
     }
 
-    /// Confirms freshness if, in the latest check, a quorum of the members had no entries beyond those
+    /// Confirms freshness as of the latest check in which a quorum of the members had no entries beyond those
     /// published on this node.
     fn confirm_freshness(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;
-        let (readable_index, Some(check)) = (self.visible_index(), &self.freshness_check) else { return };
+        let readable_index = self.visible_index();
         let configuration_index = context.driver.state(group).map(|state| state.configuration_index);
         // A snapshot published in this step reaches the shards only at the end of the step, so it does not
         // count yet. The entry that set the current Raft configuration must be published too. Otherwise a
@@ -87,10 +89,12 @@ impl ControllerHost {
         // published.
         let is_config_published = context.outputs.publish.is_none()
             && configuration_index.is_some_and(|index| index <= readable_index);
-        if is_config_published
-            && context.driver.is_quorum(group, |peer| check.has_last_index_at_most(peer, readable_index))
-        {
-            self.freshness.confirm(check.started_ms());
+        let has_succeeded = |check: &FreshnessCheck| {
+            context.driver.is_quorum(group, |peer| check.has_last_index_at_most(peer, readable_index))
+        };
+        if is_config_published && let Some(index) = self.freshness_checks.iter().rposition(has_succeeded) {
+            self.freshness.confirm(self.freshness_checks[index].started_ms());
+            self.freshness_checks.drain(..index);
         }
     }
 
@@ -106,7 +110,7 @@ impl ControllerHost {
 
     /// Handles another node's report of the end of its metadata log.
     pub(super) fn on_log_end(&mut self, context: &ShardContext, number: u64, peer: PeerId, end: RaftIndex) {
-        if let Some(check) = &mut self.freshness_check {
+        if let Some(check) = self.freshness_checks.iter_mut().find(|check| check.number() == number) {
             check.on_last_index(number, peer, end);
             self.confirm_freshness(context);
         }
@@ -114,7 +118,7 @@ impl ControllerHost {
 
     /// Records that the peer connection to a node failed, so a request sent there may be lost.
     pub(super) fn on_check_connection_lost(&mut self, node: NodeId) {
-        if let Some(check) = &mut self.freshness_check {
+        if let Some(check) = self.freshness_checks.last_mut() {
             check.on_disconnect(node);
         }
     }

@@ -273,7 +273,7 @@ impl ControllerHost {
 
     /// Ends the inspections that are complete or make no progress, and all of them once this node is no longer the active controller.
     pub(super) fn expire_inspections(&mut self, context: &mut ShardContext) {
-        let silence_ms = context.limits.timing.scaled(SILENCE_MS);
+        let silence_ms = context.limits.timing.scaled(SILENCE_MS) * u64::from(context.timeout_factor());
         for (id, inspection) in std::mem::take(&mut self.inspections) {
             let is_over = inspection.is_complete(context)
                 || inspection.progress_at_ms + silence_ms <= context.now.mono_ms;

@@ -133,8 +133,8 @@ pub struct ControllerHost {
     pub(super) forwards: Forwards,
     pub(super) registration: Registration,
     pub(super) leaders: KnownLeaders,
-    /// The latest freshness check with the members of the metadata quorum.
-    freshness_check: Option<FreshnessCheck>,
+    /// The recent freshness checks with the members of the metadata quorum, oldest first.
+    freshness_checks: Vec<FreshnessCheck>,
     /// The result of the freshness checks, shared with all shards.
     pub(super) freshness: Arc<Freshness>,
     /// Present until this node has a replica of the metadata Raft group.
@@ -188,7 +188,7 @@ impl ControllerHost {
             forwards: Forwards::new(local_broker.incarnation),
             registration: Registration::default(),
             leaders: KnownLeaders::default(),
-            freshness_check: None,
+            freshness_checks: Vec::new(),
             freshness: Arc::default(),
             bootstrap: None,
             formation_delay: formation::FormationDelay::default(),

@@ -228,6 +228,7 @@ impl Shard {
             log_starts: Default::default(),
             snapshot,
             nodes_up: std::collections::BTreeSet::new(),
+            congested_until_ms: Default::default(),
             nodes_reached_by_peers: std::collections::BTreeSet::new(),
             older_protocol_versions: Default::default(),
             health: Arc::default(),

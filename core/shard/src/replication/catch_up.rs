@@ -6,12 +6,12 @@
 //! Reads for followers behind a congested network have a strict window of their own, because all other messages to those
 //! nodes wait behind them. It is as large as what producers have in flight, so that neither starves the other.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use chronik_raft::driver::EntryFetch;
 use chronik_wal::entry::LogEntry;
 use chronik_wal::partition::FileDone;
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex};
 
 use super::Replication;
 use crate::context::ShardContext;
@@ -49,8 +49,6 @@ pub struct CatchUp {
     /// When the next read may begin.
     next_read_at_ms: u64,
     unacknowledged: VecDeque<SentRead>,
-    /// Until when the network to each node counts as congested.
-    pub(super) congested_until_ms: BTreeMap<NodeId, u64>,
     /// Reads that wait for the window of the congested followers.
     congested_waiting: VecDeque<(PeerId, EntryFetch)>,
     congested_window: Vec<CongestedRead>,
@@ -86,16 +84,15 @@ impl CatchUp {
     }
 
     /// Returns the follower that has requested a read, if its node is congested. That is the one closest to those entries.
-    fn congested_follower(&mut self, context: &ShardContext, fetch: &EntryFetch) -> Option<PeerId> {
-        self.congested_until_ms.retain(|_, until_ms| *until_ms > context.now.mono_ms);
-        if self.congested_until_ms.is_empty() {
+    fn congested_follower(context: &ShardContext, fetch: &EntryFetch) -> Option<PeerId> {
+        if !context.is_any_node_congested() {
             return None;
         }
         let lagging = context.driver.progress(fetch.group).into_iter().filter(|one| one.matched < fetch.low);
         let (member, node) = lagging
             .filter_map(|one| Some((one, context.reachable_node(fetch.group, one.peer)?)))
             .max_by_key(|(one, _)| one.matched)?;
-        self.congested_until_ms.contains_key(&node).then_some(member.peer)
+        context.is_congested(node).then_some(member.peer)
     }
 
     /// Returns the next read for a congested follower, if their window has space for it.
@@ -110,7 +107,7 @@ impl CatchUp {
         let window_bytes =
             (context.driver.uncommitted_bytes() as u64).clamp(2 * CONGESTED_READ_BYTES, WINDOW_BYTES);
         let is_full = self.congested_window.len() as u64 >= window_bytes / CONGESTED_READ_BYTES;
-        if is_full && self.congested_until_ms.values().any(|until_ms| *until_ms > now_ms) {
+        if is_full && context.is_any_node_congested() {
             return None;
         }
         let (follower, fetch) = self.congested_waiting.pop_front()?;
@@ -152,7 +149,7 @@ impl Replication {
                 return context.set_timer(self.catch_up.next_read_at_ms, Timer::CatchUp);
             }
             if let Some(fetch) = self.catch_up.waiting.pop_front() {
-                match self.catch_up.congested_follower(context, &fetch) {
+                match CatchUp::congested_follower(context, &fetch) {
                     Some(follower) => self.catch_up.congested_waiting.push_back((follower, fetch)),
                     None => self.start_catch_up(context, fetch),
                 }

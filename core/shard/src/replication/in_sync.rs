@@ -118,6 +118,7 @@ impl Replication {
         let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
         let members = context.driver.progress(group);
         let last_index = context.driver.last_index(group).unwrap_or_default();
+        let commit = context.driver.commit(group).unwrap_or_default();
         let lag_ms = u64::try_from(context.config.replica_lag_time_max_ms).unwrap_or(0);
         let (now_ms, local_node) = (context.now.mono_ms, context.node);
         let Some(partition) = context.partitions.get_mut(&group) else { return };
@@ -134,6 +135,10 @@ impl Replication {
             let is_reachable = node.is_some_and(|node| node == local_node || nodes_up.contains(&node));
             if is_reachable {
                 follower.update(member.matched, last_index, now_ms);
+                // As in Kafka, a follower joins the ISR only with every committed record.
+                let is_eligible =
+                    member.matched >= commit || node.is_some_and(|node| in_sync.nodes.contains(&node));
+                follower.track_steady_lag(member.matched, last_index, now_ms, is_eligible);
             }
             if member.matched < last_index
                 && node.is_some_and(|node| node != local_node && context.health.is_minority_disk_hung(node))

@@ -18,11 +18,10 @@ use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::error::StepError;
 use chronik_wal::frame::BATCH_HEADER_BYTES;
 use chronik_wal::identity::shard_of;
-use chronik_wal::planted::{Bug, InternalBug, is_planted};
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, ShardId};
 
 use super::Replication;
-use crate::Shard;
 use crate::context::ShardContext;
 use crate::message::{PeerMessage, PeerOut};
 use crate::metrics::limits::Limit;
@@ -37,21 +36,6 @@ const EARLY_MESSAGES_MAX: usize = 16_384;
 
 /// Messages for Raft groups that are not known yet.
 pub(crate) type EarlyMessages = VecDeque<(NodeId, RaftGroupId, Message)>;
-
-impl Shard {
-    /// Records that messages to or from a node wait behind records. Until `until_ms`, the Raft groups wait longer for its
-    /// replicas, unless its connection goes down. Internal.
-    #[doc(hidden)]
-    pub fn on_node_congested(&mut self, node: NodeId, until_ms: u64) {
-        if InternalBug::CongestionIgnored.is_planted() {
-            return;
-        }
-        self.replication.catch_up.congested_until_ms.insert(node, until_ms);
-        for (group, peer) in self.context.replicas_on(node) {
-            self.context.driver.on_peer_congested(group, peer, until_ms);
-        }
-    }
-}
 
 impl Replication {
     /// Returns whether the Raft group is not in the local metadata yet.

@@ -7,6 +7,7 @@
 
 mod balance;
 pub(crate) mod catch_up;
+mod congestion;
 pub(crate) mod in_sync;
 pub(crate) mod leader_transfer;
 mod log_starts;

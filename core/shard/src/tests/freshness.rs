@@ -72,6 +72,18 @@ fn isolated_node_trusts_its_metadata_for_a_limited_time() {
     }
 }
 
+#[test]
+fn responses_count_although_they_arrive_after_the_next_check_has_begun() {
+    let mut cluster = authorizing_cluster();
+    cluster.advance(3 * CATCH_UP_MS);
+    for _ in 0..8 {
+        cluster.holds_messages = true;
+        assert_fresh_for(&mut cluster, &[1, 2, 3], FRESHNESS_CHECK_INTERVAL_MS + 500);
+        cluster.holds_messages = false;
+        cluster.step();
+    }
+}
+
 /// A response from a majority is not enough: the node must also have published the entries that the majority
 /// has.
 #[test]

@@ -43,6 +43,7 @@ mod throttle;
 mod tiering;
 mod topics;
 mod transfer_proposals;
+mod txn_verification;
 mod upgrade;
 mod validation;
 mod watermarks;

@@ -315,7 +315,7 @@ impl Storage {
         segment.tried_sources.insert(source);
         let needs_whole_batches =
             source != context.node && !members.contains(&source) && !may_be_compacted(partition);
-        let deadline_ms = Some(now_ms + RESPONSE_TIMEOUT_MS);
+        let deadline_ms = Some(now_ms + RESPONSE_TIMEOUT_MS * u64::from(context.timeout_factor()));
         self.repairs.chunk = Some(Chunk { key, id, source, from, needs_whole_batches, deadline_ms });
         let compacted_to = if source == context.node { KafkaOffset(0) } else { compacted_to };
         send_repair_message(context, source, group, &RepairMessage::Request { id, from, compacted_to });
