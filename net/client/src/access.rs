@@ -113,7 +113,11 @@ impl ConnectionSettings {
     #[doc(hidden)]
     #[must_use]
     pub fn with_deadline(self, deadline: Deadline) -> Self {
-        Self { cutoff: Some(Deadline::after(deadline.time_left() + GRACE_TIME)), ..self }
+        self.with_cutoff_after(deadline.time_left() + GRACE_TIME)
+    }
+
+    pub(crate) fn with_cutoff_after(self, time: Duration) -> Self {
+        Self { cutoff: Some(Deadline::after(time)), ..self }
     }
 
     /// Returns whether the connections have given up, as [`Self::with_deadline`] describes. Internal.

@@ -127,22 +127,27 @@ pub fn run(
     let outcome = match &args.command {
         ClusterCommand::Recover(arguments) => recover(arguments),
         ClusterCommand::Restore(arguments) => restore(args, arguments),
-        _ => {
-            let deadline = Deadline::after(Duration::from_secs(args.timeout));
-            access::from_args(&args.client)
-                .and_then(|access| execute(args, &access.with_deadline(deadline), deadline))
-        }
+        _ => access::from_args(&args.client).and_then(|access| {
+            let (access, deadline) = start_timeout(access, args.timeout);
+            execute(args, &access, deadline)
+        }),
     };
     print_outcome(args.client.json, outcome)
+}
+
+/// Returns a command's deadline, and settings whose connections give up shortly after it. A timeout of 0 asks to start an
+/// operation without waiting for its end, so it cuts off no request.
+pub(crate) fn start_timeout(access: ConnectionSettings, timeout_secs: u64) -> (ConnectionSettings, Deadline) {
+    let deadline = Deadline::after(Duration::from_secs(timeout_secs));
+    (if timeout_secs == 0 { access } else { access.with_deadline(deadline) }, deadline)
 }
 
 /// Runs `cluster health` until it succeeds or the timeout has passed, and prints the last result. Internal.
 #[doc(hidden)]
 #[must_use]
 pub fn wait_for_health(args: &ClusterArgs) -> ExitCode {
-    let deadline = Deadline::after(Duration::from_secs(args.timeout));
-    let access = match access::from_args(&args.client) {
-        Ok(access) => access.with_deadline(deadline),
+    let (access, deadline) = match access::from_args(&args.client) {
+        Ok(access) => start_timeout(access, args.timeout),
         Err(failure) => return print_outcome(args.client.json, Err(failure)),
     };
     let mut previous = None;

@@ -119,8 +119,8 @@ pub fn run(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
 }
 
 fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64) -> Result<Outcome, Failure> {
-    let deadline = Deadline::after(Duration::from_secs(timeout_secs));
-    let mut client = access::connect_with(&access::from_args(client)?.with_deadline(deadline))?;
+    let (settings, deadline) = super::start_timeout(access::from_args(client)?, timeout_secs);
+    let mut client = access::connect_with(&settings)?;
     let (mut run, mut error) = (RecoveryRun::new(args.request()), None);
     let preview = RecoveryRequest { accepts_loss: false, ..args.request() };
     let mut planned = if args.accept_loss { send(&mut client, &preview, deadline)? } else { Vec::new() };

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::brokers::{Brokers, RETRY_BACKOFF};
-use chronik_net_client::client::{Client, Deadline};
+use chronik_net_client::client::Client;
 use chronik_net_client::error::error_text;
 use chronik_net_client::requests::topic_name;
 use chronik_net_codec::ApiKey;
@@ -176,9 +176,8 @@ fn change_replication_factor(
     count: u16,
     timeout_secs: u64,
 ) -> Result<(), Failure> {
-    let deadline = Deadline::after(std::time::Duration::from_secs(timeout_secs));
-    let client = Client::new(&access.clone().with_deadline(deadline));
-    ClusterAdmin::new(client, deadline).set_replication_factor(topic, usize::from(count))?;
+    let (access, deadline) = crate::cluster::start_timeout(access.clone(), timeout_secs);
+    ClusterAdmin::new(Client::new(&access), deadline).set_replication_factor(topic, usize::from(count))?;
     Ok(())
 }
 

@@ -163,7 +163,11 @@ impl Client {
     ) -> io::Result<Option<B>> {
         if self.connection.as_ref().is_none_or(|(current, _)| current != address) {
             self.connection = None;
-            self.connection = Some((address.to_owned(), Connection::open(address, &self.access)?));
+            let connection = match self.addresses.last().is_some_and(|last| last.as_str() == address) {
+                true => Connection::open(address, &self.access)?,
+                false => Connection::open_leaving_time(address, &self.access)?,
+            };
+            self.connection = Some((address.to_owned(), connection));
         }
         let Some((_, connection)) = &mut self.connection else { return Ok(None) };
         let response = connection.send(api, request);

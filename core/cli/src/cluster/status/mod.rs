@@ -154,7 +154,18 @@ fn query_each_node(view: &View, access: &ConnectionSettings) -> Responses {
             Ok(None) => Err("does not support Metadata".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-    view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, query(node))).collect()
+    // One after another, a silent node would use up the command's time, and those after it would seem silent too.
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for (id, node) in view.nodes.iter().filter(|(_, node)| node.is_up) {
+            threads.push((*id, scope.spawn(move || query(node))));
+        }
+        let mut responses = Responses::new();
+        for (id, thread) in threads {
+            responses.insert(id, thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        }
+        responses
+    })
 }
 
 /// Corrects the view of a node that reaches no active controller, and therefore lists every node as up. Those that do not
