@@ -119,6 +119,11 @@ impl ShardContext {
             *(if is_leader { &mut pinned.leader } else { &mut pinned.follower }) += bytes as u64;
             pinned.excess = pinned.excess.max((bytes as u64).saturating_sub(role_share));
         }
+        // No batch may exceed the budget beside this much pinned memory. A tail that still grows, as a coordinator's does,
+        // would otherwise extend the budget without end.
+        if self.memory.pinned.total() > self.limits.tail_bytes_max / 2 {
+            pinned.excess = pinned.excess.min(self.memory.pinned.excess);
+        }
         let is_ignored = pinned.total() <= self.limits.tail_bytes_max / PINNED_IGNORED_FRACTION;
         self.memory.pinned = if is_ignored { PinnedBytes::default() } else { pinned };
         self.memory.stalled_uncommitted_bytes = uncommitted_bytes;

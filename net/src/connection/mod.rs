@@ -11,7 +11,7 @@
 //! - 256-byte requests, 128 in flight: 0.25 µs of CPU each.
 //! - Frames of 1 MiB: 3.8 GB/s and 0.09 s of CPU per GB.
 //!
-//! Reading order: this file (the interface for services), `pipeline` (ordering), `budget` and `responses`
+//! Reading order: this file (the interface for services), `pipeline` (ordering), `budget`, `window` and `responses`
 //! (memory), `shared` (state and request completion), `rt::socket`, `reader`, `writer`, `send_limit`, `set` (all
 //! connections of a shard: new sockets, idle clients, shutdown), `moving` (moves between shards).
 //!

@@ -3,7 +3,7 @@
 //! If a disk or the network between nodes is saturated, more requests in flight add no throughput. They only fill the queues
 //! that other clients and Raft's heartbeats share. The window follows the latency of one request at a time.
 //!
-//! Invariant: a connection whose requests complete within `SLOW_MS` is never limited here.
+//! Invariant: a connection whose requests complete within `SLOW_MS` is not limited here, or gets its whole window back.
 
 /// Latency from which the window has its minimum size.
 const SLOW_MS: u64 = 1_000;
@@ -11,19 +11,24 @@ const SLOW_MS: u64 = 1_000;
 /// Latency below which the window doubles.
 const FAST_MS: u64 = 250;
 
+/// Interval at which the window doubles at a latency between the two. Between regions, no request may ever be fast.
+const REGROW_EVERY_MS: u64 = 10_000;
+
 /// The smallest window: one request of a default Kafka producer.
 const BYTES_MIN: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct RequestWindow {
     bytes: usize,
+    /// When `bytes` was last set.
+    resized_ms: u64,
     /// The sequence number of the request that is being timed, and when it started.
     timed_request: Option<(u64, u64)>,
 }
 
 impl Default for RequestWindow {
     fn default() -> Self {
-        Self { bytes: usize::MAX, timed_request: None }
+        Self { bytes: usize::MAX, resized_ms: 0, timed_request: None }
     }
 }
 
@@ -44,11 +49,13 @@ impl RequestWindow {
         let Some((_, started_ms)) = self.timed_request.take_if(|(timed, _)| *timed == sequence) else {
             return;
         };
-        match now_ms().saturating_sub(started_ms) {
-            ..FAST_MS => self.bytes = self.bytes.saturating_mul(2),
-            SLOW_MS.. => self.bytes = BYTES_MIN,
-            _ => {}
-        }
+        let completed_ms = now_ms();
+        self.bytes = match completed_ms.saturating_sub(started_ms) {
+            SLOW_MS.. => BYTES_MIN,
+            FAST_MS.. if completed_ms < self.resized_ms + REGROW_EVERY_MS => return,
+            _ => self.bytes.saturating_mul(2),
+        };
+        self.resized_ms = completed_ms;
     }
 }
 
@@ -71,5 +78,18 @@ mod tests {
             window.on_complete(sequence, || 3_010);
         }
         assert!(window.allows(32 << 20, || 9_000));
+    }
+
+    #[test]
+    fn the_window_also_reopens_at_the_latency_of_a_distant_cluster() {
+        let mut window = RequestWindow::default();
+        window.on_start(0, || 0);
+        window.on_complete(0, || 1_000);
+        for second in 1..60 {
+            assert_eq!(window.allows(2 << 20, || second * 1_000), second > 11);
+            window.on_start(second, || second * 1_000);
+            window.on_complete(second, || second * 1_000 + 300);
+        }
+        assert!(window.allows(32 << 20, || 60_000));
     }
 }

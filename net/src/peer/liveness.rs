@@ -3,6 +3,7 @@
 //! Each side of a connection sends something at least every two keepalive intervals, regardless of what the
 //! other side does. Each side closes the connection if nothing arrives within the timeout. A side that stops
 //! reading because its shard is busy still sends keepalives, so backpressure is never mistaken for a failure.
+//! During congestion, data on the node's other connections extends the timeout (`congestion.rs`).
 //!
 //! All connections of a shard tick at the same times, at multiples of the interval, so together the idle
 //! connections cause only one wake-up per interval.

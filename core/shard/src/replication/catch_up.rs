@@ -4,7 +4,8 @@
 //! Together, the groups could exceed a follower's memory budget or the send queue, which causes retransmissions.
 //!
 //! Reads for followers behind a congested network have a strict window of their own, because all other messages to those
-//! nodes wait behind them. It is as large as what producers have in flight, so that neither starves the other.
+//! nodes wait behind them. Between two reads and `WINDOW_BYTES`, it is as large as what producers have in flight, so that
+//! neither starves the other.
 
 use std::collections::VecDeque;
 
@@ -32,8 +33,11 @@ const FULL_WINDOW_BYTES_PER_S: u64 = 64 << 20;
 /// Number of recent reads that the window covers.
 const TRACKED_READS_MAX: usize = 64;
 
-/// The size of a read for a congested follower. The window of such reads holds at least two.
+/// The largest read for a congested follower. The window of such reads holds at least two.
 const CONGESTED_READ_BYTES: u64 = 256 << 10;
+
+/// The least that a read counts in that window, which bounds the number of its reads.
+const CONGESTED_READ_BYTES_MIN: u64 = 8 << 10;
 
 /// Time after which such a read leaves its window without an acknowledgement, because it may have been dropped.
 const CONGESTED_READ_TIMEOUT_MS: u64 = 2_000;
@@ -60,6 +64,8 @@ struct CongestedRead {
     follower: PeerId,
     first: RaftIndex,
     started_ms: u64,
+    /// The limit of the read until it is done, and then its size.
+    bytes: u64,
 }
 
 #[derive(Debug)]
@@ -85,7 +91,7 @@ impl CatchUp {
 
     /// Returns the follower that has requested a read, if its node is congested. That is the one closest to those entries.
     fn congested_follower(context: &ShardContext, fetch: &EntryFetch) -> Option<PeerId> {
-        if !context.is_any_node_congested() {
+        if fetch.group == RaftGroupId::METADATA || !context.is_any_node_congested() {
             return None;
         }
         let lagging = context.driver.progress(fetch.group).into_iter().filter(|one| one.matched < fetch.low);
@@ -98,6 +104,10 @@ impl CatchUp {
     /// Returns the next read for a congested follower, if their window has space for it.
     fn pop_congested(&mut self, context: &ShardContext) -> Option<EntryFetch> {
         self.congested_waiting.front()?;
+        if !context.is_any_node_congested() {
+            self.waiting.extend(self.congested_waiting.drain(..).map(|(_, fetch)| fetch));
+            return None;
+        }
         let now_ms = context.now.mono_ms;
         self.congested_window.retain(|read| {
             let members = context.driver.progress(read.group);
@@ -106,16 +116,14 @@ impl CatchUp {
         });
         let window_bytes =
             (context.driver.uncommitted_bytes() as u64).clamp(2 * CONGESTED_READ_BYTES, WINDOW_BYTES);
-        let is_full = self.congested_window.len() as u64 >= window_bytes / CONGESTED_READ_BYTES;
-        if is_full && context.is_any_node_congested() {
+        let bytes = CONGESTED_READ_BYTES;
+        if self.congested_window.iter().map(|read| read.bytes).sum::<u64>() + bytes > window_bytes {
             return None;
         }
         let (follower, fetch) = self.congested_waiting.pop_front()?;
-        if !is_full {
-            let (group, first) = (fetch.group, fetch.low);
-            self.congested_window.push(CongestedRead { group, follower, first, started_ms: now_ms });
-        }
-        Some(EntryFetch { bytes_max: fetch.bytes_max.min(CONGESTED_READ_BYTES), ..fetch })
+        let (group, first) = (fetch.group, fetch.low);
+        self.congested_window.push(CongestedRead { group, follower, first, started_ms: now_ms, bytes });
+        Some(EntryFetch { bytes_max: fetch.bytes_max.min(bytes), ..fetch })
     }
 }
 
@@ -194,6 +202,10 @@ impl Replication {
         entries.truncate(entries.partition_point(|entry| entry.index < high));
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         context.metrics.catch_up_bytes.add(bytes as u64);
+        let mut congested_reads = self.catch_up.congested_window.iter_mut();
+        if let Some(read) = congested_reads.rfind(|read| (read.group, read.first) == (group, low)) {
+            read.bytes = CONGESTED_READ_BYTES_MIN.max(bytes as u64);
+        }
         if let Some(last) = entries.last() {
             let read = SentRead { group, last: last.index, bytes: bytes as u64 };
             self.catch_up.count_read(read, context.now.mono_ms, |sent| {

@@ -1,6 +1,7 @@
 //! Tests of elections while the messages between nodes wait behind records.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use chronik_net_codec::ErrorCode;
@@ -70,6 +71,39 @@ fn catching_up_does_not_fill_a_congested_network() {
     assert!((1..=600_000).contains(&read_bytes), "{read_bytes}");
     cluster.drop_filter = None;
     cluster.wait_until("the follower has caught up", |cluster| cluster.high_watermark(behind, group) == 80);
+}
+
+#[test]
+fn many_partitions_that_lag_a_little_catch_up_together_during_congestion() {
+    let limits = ShardLimits { tail_bytes_max: 256 << 10, ..Setup::default().limits };
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    cluster.create_topic(TOPIC, 24, &[]);
+    let groups = Vec::from_iter((0..24).map(|index| cluster[1].group(TOPIC, index)));
+    let filler = cluster.create_topic("filler", 1, &[]);
+    cluster.kill(3, true);
+    // The filler's batches push the others out of memory.
+    let batches = groups.iter().map(|group| (*group, 1_000)).chain([(filler, 30_000); 20]);
+    for (group, bytes) in batches {
+        let leader = cluster.wait_for_leader(group);
+        assert_eq!(cluster.produce(leader, group, batch_of_size(bytes), Acks::All).error, ErrorCode::None);
+    }
+    let probed = Rc::new(RefCell::new(BTreeSet::new()));
+    let recorded = probed.clone();
+    cluster.drop_filter = Some(Box::new(move |_, to, message| match message {
+        PeerMessage::Raft { group, message }
+            if to.0 == 3 && groups.contains(group) && !message.entries.is_empty() =>
+        {
+            recorded.borrow_mut().insert(*group);
+            true
+        }
+        _ => false,
+    }));
+    cluster.restart(3);
+    report_congestion(&mut cluster);
+    cluster.advance(1_500);
+    let read_bytes = |node: i32| cluster[node].shard.context.metrics.catch_up_bytes.get();
+    assert!(read_bytes(1) + read_bytes(2) > 0);
+    assert_eq!(probed.borrow().len(), 24);
 }
 
 #[test]
