@@ -20,6 +20,8 @@ pub(super) struct RequestBudget {
     used_bytes: Cell<usize>,
     /// Bytes held by in-flight requests, which are freed when those requests complete.
     in_flight_bytes: Cell<usize>,
+    /// When a slow request of any connection of the shard last completed (`window.rs`).
+    pub(super) slow_request_ms: Cell<Option<u64>>,
     overcommitting_connection: Cell<Option<u64>>,
     waiters: RefCell<Vec<Rc<Event>>>,
 }
@@ -30,6 +32,7 @@ impl RequestBudget {
             limit_bytes,
             used_bytes: Cell::new(0),
             in_flight_bytes: Cell::new(0),
+            slow_request_ms: Cell::new(None),
             overcommitting_connection: Cell::new(None),
             waiters: RefCell::default(),
         }

@@ -66,6 +66,7 @@ impl Shared {
         response_budget: Rc<ResponseBudget>,
     ) -> Self {
         let out_queue = RefCell::new(OutQueue::between(info.local.ip(), info.peer.ip()));
+        let window = RequestWindow::new(request_budget.slow_request_ms.get(), clock::monotonic_ms());
         Self {
             info,
             config,
@@ -73,7 +74,7 @@ impl Shared {
             response_budget,
             unsent_bytes: Cell::new(0),
             pipeline: RefCell::default(),
-            window: RefCell::default(),
+            window: RefCell::new(window),
             out_queue,
             reader_wakeup: Rc::default(),
             response_ready: Event::new(),
@@ -177,7 +178,9 @@ impl Shared {
         };
         let is_idle = pipeline.in_flight_count() == 0;
         drop(pipeline);
-        self.window.borrow_mut().on_complete(sequence, clock::monotonic_ms);
+        if self.window.borrow_mut().on_complete(sequence, clock::monotonic_ms) {
+            self.request_budget.slow_request_ms.set(Some(clock::monotonic_ms()));
+        }
         if is_idle {
             *self.wakeup_timer_guard.borrow_mut() = None;
         }

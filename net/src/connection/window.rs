@@ -26,13 +26,18 @@ pub(super) struct RequestWindow {
     timed_request: Option<(u64, u64)>,
 }
 
-impl Default for RequestWindow {
-    fn default() -> Self {
-        Self { bytes: usize::MAX, resized_ms: 0, timed_request: None }
-    }
-}
-
 impl RequestWindow {
+    /// Creates the window of a connection that arrives on a shard, whose last slow request completed at `slow_request_ms`. A
+    /// producer that has timed out reconnects with its whole backlog, which must not fill the queues again.
+    pub(super) fn new(slow_request_ms: Option<u64>, now_ms: u64) -> Self {
+        let is_shard_slow = slow_request_ms.is_some_and(|at_ms| now_ms < at_ms + REGROW_EVERY_MS);
+        Self {
+            bytes: if is_shard_slow { BYTES_MIN } else { usize::MAX },
+            resized_ms: now_ms,
+            timed_request: None,
+        }
+    }
+
     /// Returns whether this many bytes may be in flight.
     pub(super) fn allows(&self, bytes: usize, now_ms: impl FnOnce() -> u64) -> bool {
         bytes <= BYTES_MIN
@@ -45,17 +50,19 @@ impl RequestWindow {
         self.timed_request.get_or_insert_with(|| (sequence, now_ms()));
     }
 
-    pub(super) fn on_complete(&mut self, sequence: u64, now_ms: impl FnOnce() -> u64) {
+    /// Returns whether the request was timed and slow.
+    pub(super) fn on_complete(&mut self, sequence: u64, now_ms: impl FnOnce() -> u64) -> bool {
         let Some((_, started_ms)) = self.timed_request.take_if(|(timed, _)| *timed == sequence) else {
-            return;
+            return false;
         };
         let completed_ms = now_ms();
         self.bytes = match completed_ms.saturating_sub(started_ms) {
             SLOW_MS.. => BYTES_MIN,
-            FAST_MS.. if completed_ms < self.resized_ms + REGROW_EVERY_MS => return,
+            FAST_MS.. if completed_ms < self.resized_ms + REGROW_EVERY_MS => return false,
             _ => self.bytes.saturating_mul(2),
         };
         self.resized_ms = completed_ms;
+        completed_ms >= started_ms + SLOW_MS
     }
 }
 
@@ -64,8 +71,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_new_connection_starts_with_a_small_window_only_while_its_shard_is_slow() {
+        let mut window = RequestWindow::new(None, 0);
+        window.on_start(0, || 0);
+        assert!(window.on_complete(0, || 1_000));
+        assert!(!RequestWindow::new(Some(1_000), 2_000).allows(2 << 20, || 2_000));
+        assert!(RequestWindow::new(Some(1_000), 11_000).allows(32 << 20, || 11_000));
+    }
+
+    #[test]
     fn the_window_closes_while_requests_are_slow_and_opens_again() {
-        let mut window = RequestWindow::default();
+        let mut window = RequestWindow::new(None, 0);
         window.on_start(0, || 0);
         window.on_start(1, || 500);
         assert!(window.allows(32 << 20, || 999));
@@ -82,7 +98,7 @@ mod tests {
 
     #[test]
     fn the_window_also_reopens_at_the_latency_of_a_distant_cluster() {
-        let mut window = RequestWindow::default();
+        let mut window = RequestWindow::new(None, 0);
         window.on_start(0, || 0);
         window.on_complete(0, || 1_000);
         for second in 1..60 {
