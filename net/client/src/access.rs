@@ -116,6 +116,13 @@ impl ConnectionSettings {
         self.with_cutoff_after(deadline.time_left() + GRACE_TIME)
     }
 
+    /// Returns the deadline that [`Self::with_deadline`] has set, or one that never comes. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn request_deadline(&self) -> Deadline {
+        Deadline::after(self.cutoff.map_or(Duration::MAX, Deadline::time_left).saturating_sub(GRACE_TIME))
+    }
+
     pub(crate) fn with_cutoff_after(self, time: Duration) -> Self {
         Self { cutoff: Some(Deadline::after(time)), ..self }
     }

@@ -70,9 +70,7 @@ impl Connection {
 
     /// Like [`Self::open`], but a silent node leaves half of the time until the cutoff for other nodes.
     pub(crate) fn open_leaving_time(address: &str, access: &ConnectionSettings) -> io::Result<Self> {
-        let Some(time_left) = access.time_to_cutoff()?.filter(|time| *time < RESPONSE_TIMEOUT) else {
-            return Self::open(address, access);
-        };
+        let Some(time_left) = access.time_to_cutoff()? else { return Self::open(address, access) };
         let connection = Self::open(address, &access.clone().with_cutoff_after(time_left / 2))?;
         Ok(Self { access: access.clone(), ..connection })
     }

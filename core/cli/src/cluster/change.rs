@@ -53,6 +53,10 @@ impl ClusterAdmin {
         Self { client, deadline }
     }
 
+    fn request_timeout_ms(&self) -> i32 {
+        self.client.access().request_deadline().request_timeout_ms(REQUEST_TIMEOUT_MS)
+    }
+
     /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
     pub(crate) fn set_replication_factor(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
         let view = self.read_view()?;
@@ -315,7 +319,7 @@ impl ClusterAdmin {
                 .with_cluster_id(Some(StrBytes::from_string(view.cluster_id)))
                 .with_voter_id(node);
             loop {
-                request.timeout_ms = self.deadline.request_timeout_ms(REQUEST_TIMEOUT_MS);
+                request.timeout_ms = self.request_timeout_ms();
                 let response: AddRaftVoterResponse = self.client.send(ApiKey::AddRaftVoter, &request)?;
                 let is_already_voter = response.error_code == ResponseError::DuplicateVoter.code();
                 if response.error_code == 0 || is_already_voter {
@@ -458,8 +462,7 @@ impl ClusterAdmin {
         request: &AlterPartitionReassignmentsRequest,
     ) -> Result<Vec<(String, i32)>, Failure> {
         loop {
-            let attempt =
-                request.clone().with_timeout_ms(self.deadline.request_timeout_ms(REQUEST_TIMEOUT_MS));
+            let attempt = request.clone().with_timeout_ms(self.request_timeout_ms());
             let response: AlterPartitionReassignmentsResponse =
                 self.client.send(ApiKey::AlterPartitionReassignments, &attempt)?;
             if response.error_code != 0 {
@@ -534,7 +537,7 @@ impl ClusterAdmin {
             TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(partitions)
         });
         let request = ElectLeadersRequest::default()
-            .with_timeout_ms(self.deadline.request_timeout_ms(REQUEST_TIMEOUT_MS))
+            .with_timeout_ms(self.request_timeout_ms())
             .with_topic_partitions(Some(topics.collect()));
         let response: ElectLeadersResponse = self.client.send(ApiKey::ElectLeaders, &request)?;
         if response.error_code == ResponseError::ClusterAuthorizationFailed.code() {

@@ -135,11 +135,19 @@ pub fn run(
     print_outcome(args.client.json, outcome)
 }
 
-/// Returns a command's deadline, and settings whose connections give up shortly after it. A timeout of 0 asks to start an
-/// operation without waiting for its end, so it cuts off no request.
+/// Time that the requests of a command have in total, however short its timeout is. One silent node leaves enough of it
+/// for a report.
+const REQUESTS_TIME_MIN: Duration = Duration::from_secs(60);
+
+/// Returns the deadline for a command's operation, and settings that limit its requests. A short timeout asks to start an
+/// operation without waiting long for its end, so it shortens no request. With a timeout of 0, they have no common limit.
 pub(crate) fn start_timeout(access: ConnectionSettings, timeout_secs: u64) -> (ConnectionSettings, Deadline) {
-    let deadline = Deadline::after(Duration::from_secs(timeout_secs));
-    (if timeout_secs == 0 { access } else { access.with_deadline(deadline) }, deadline)
+    let timeout = Duration::from_secs(timeout_secs);
+    let access = match timeout.is_zero() {
+        true => access,
+        false => access.with_deadline(Deadline::after(timeout.max(REQUESTS_TIME_MIN))),
+    };
+    (access, Deadline::after(timeout))
 }
 
 /// Runs `cluster health` until it succeeds or the timeout has passed, and prints the last result. Internal.

@@ -123,10 +123,10 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     let mut client = access::connect_with(&settings)?;
     let (mut run, mut error) = (RecoveryRun::new(args.request()), None);
     let preview = RecoveryRequest { accepts_loss: false, ..args.request() };
-    let mut planned = if args.accept_loss { send(&mut client, &preview, deadline)? } else { Vec::new() };
+    let mut planned = if args.accept_loss { send(&mut client, &preview)? } else { Vec::new() };
     planned.retain(has_loss);
     while let Some(request) = run.next_request().filter(|_| error.is_none()) {
-        match send(&mut client, &request, deadline) {
+        match send(&mut client, &request) {
             Ok(results) => run.on_response(results),
             Err(failure) if run.results.is_empty() && planned.is_empty() => return Err(failure),
             Err(failure) => error = Some(failure.to_string()),
@@ -150,7 +150,7 @@ fn recover(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64)
     }
     let mut leaderless = Vec::new();
     if error.is_none() {
-        match watch_leaders(args, &mut client, &run.results, deadline) {
+        match watch_leaders(args, &mut client, &run.results) {
             Ok(names) => leaderless = names,
             Err(failure) if !args.accept_loss || run.results.is_empty() => return Err(failure),
             Err(failure) => error = Some(failure.to_string()),
@@ -165,8 +165,8 @@ fn watch_leaders(
     args: &RecoverPartitionsArgs,
     client: &mut Client,
     results: &[PartitionRecovery],
-    deadline: Deadline,
 ) -> Result<Vec<String>, Failure> {
+    let deadline = client.access().request_deadline();
     let must_lead: BTreeMap<String, bool> =
         results.iter().map(|result| (name(result), args.accept_loss && is_recovered(result))).collect();
     let (election_deadline, mut stable_at) = (deadline.at_most(ELECTION_TIME), None);
@@ -199,11 +199,8 @@ fn watch_leaders(
     }
 }
 
-fn send(
-    client: &mut Client,
-    request: &RecoveryRequest,
-    deadline: Deadline,
-) -> Result<Vec<PartitionRecovery>, Failure> {
+fn send(client: &mut Client, request: &RecoveryRequest) -> Result<Vec<PartitionRecovery>, Failure> {
+    let deadline = client.access().request_deadline();
     let json = serde_json::to_vec(request).map_err(|error| Failure::Refused(error.to_string()))?;
     let mut request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::RECOVERY, json.into());
     let retry_deadline = deadline.at_most(RETRY_TIME);

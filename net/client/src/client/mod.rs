@@ -110,7 +110,7 @@ impl Client {
                     Err(error) if is_authentication_failure(&error) => {
                         return Err(Error::Refused(format!("{address}: {error}")));
                     }
-                    Err(_) if self.access.is_overdue() => {
+                    Err(_) if self.has_connected && self.access.is_overdue() => {
                         return Err(Error::NotInTime(format!(
                             "{address} has not responded; timed out (--timeout), run the command again"
                         )));
