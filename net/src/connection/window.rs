@@ -56,13 +56,14 @@ impl RequestWindow {
             return false;
         };
         let completed_ms = now_ms();
-        self.bytes = match completed_ms.saturating_sub(started_ms) {
-            SLOW_MS.. => BYTES_MIN,
-            FAST_MS.. if completed_ms < self.resized_ms + REGROW_EVERY_MS => return false,
-            _ => self.bytes.saturating_mul(2),
-        };
-        self.resized_ms = completed_ms;
-        completed_ms >= started_ms + SLOW_MS
+        let latency_ms = completed_ms.saturating_sub(started_ms);
+        let is_slow = latency_ms >= SLOW_MS;
+        if is_slow {
+            (self.bytes, self.resized_ms) = (BYTES_MIN, completed_ms);
+        } else if latency_ms < FAST_MS || completed_ms >= self.resized_ms + REGROW_EVERY_MS {
+            (self.bytes, self.resized_ms) = (self.bytes.saturating_mul(2), completed_ms);
+        }
+        is_slow
     }
 }
 

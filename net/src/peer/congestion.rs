@@ -81,11 +81,14 @@ impl CongestionMonitor {
         self.unprobed_bytes += bytes as u64;
     }
 
+    /// Returns whether enough data has been queued for a probe, and none awaits its reply.
+    pub(super) fn needs_probe(&self) -> bool {
+        self.pending_probe.is_none() && self.unprobed_bytes >= PROBE_EVERY_BYTES
+    }
+
     /// Returns whether to send the probe with this number now.
     pub(super) fn start_probe(&mut self, number: u64, now_ms: u64) -> bool {
-        let is_due = self.pending_probe.is_none()
-            && self.unprobed_bytes >= PROBE_EVERY_BYTES
-            && now_ms >= self.probed_ms + self.delay_ms() / 2;
+        let is_due = self.needs_probe() && now_ms >= self.probed_ms + self.delay_ms() / 2;
         if is_due {
             (self.pending_probe, self.probed_ms, self.unprobed_bytes) = (Some(number), now_ms, 0);
         }

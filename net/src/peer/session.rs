@@ -79,14 +79,12 @@ impl Session {
     /// Sends a liveness probe. The receiver gets no value if the session ends before the reply arrives.
     pub(super) fn probe(&self) -> OneShotReceiver<()> {
         let number = self.last_probe_number.get() + 1;
-        self.last_probe_number.set(number);
         let (sender, receiver) = oneshot();
         let mut probes = self.probes.borrow_mut();
         // Removes the probes whose callers have stopped waiting.
         probes.retain(|(_, sender)| !sender.is_closed());
         probes.push_back((number, sender));
-        self.enqueue_control(Frame::new(KIND_PROBE, 0, number));
-        self.wake_sender.notify();
+        self.send_probe(number);
         receiver
     }
 
@@ -94,11 +92,15 @@ impl Session {
     pub(super) fn probe_delay(&self, data_bytes: usize) {
         let (mut congestion, number) = (self.congestion.borrow_mut(), self.last_probe_number.get() + 1);
         congestion.on_data_queued(data_bytes);
-        if congestion.start_probe(number, clock::monotonic_ms()) {
-            self.last_probe_number.set(number);
-            self.enqueue_control(Frame::new(KIND_PROBE, 0, number));
-            self.wake_sender.notify();
+        if congestion.needs_probe() && congestion.start_probe(number, clock::monotonic_ms()) {
+            self.send_probe(number);
         }
+    }
+
+    fn send_probe(&self, number: u64) {
+        self.last_probe_number.set(number);
+        self.enqueue_control(Frame::new(KIND_PROBE, 0, number));
+        self.wake_sender.notify();
     }
 
     /// Returns the time until which the network to or from the remote node counts as congested.

@@ -3,8 +3,8 @@
 //! Heartbeats, responses and votes wait behind records. An election would not help, because every leader has the same network,
 //! and would make it worse, because producers send their batches again.
 //!
-//! Invariants: no timer stops, so a replica that is silent for another reason is still given up. A peer whose connection is
-//! down is never waited for. The contact with a quorum is measured in real time (rule 22).
+//! Invariants: no timer stops, so a replica that is silent for another reason is still given up. A peer is not waited for once
+//! its connection fails in either direction. The contact with a quorum is measured in real time (rule 22).
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::eraftpb::{Message, MessageType};
@@ -27,6 +27,8 @@ pub(crate) struct CongestedPeer {
     until_ms: u64,
     /// Ticks for which this replica has waited since the peer's last message.
     silent_ticks: u64,
+    /// Whether the connection from the peer has failed since its last message.
+    is_incoming_link_down: bool,
     /// The term that the peer has left to campaign for a later one. A vote for it in this term is no reason to wait.
     abandoned_term: Option<u64>,
     /// The term in which this replica has given up its own pre-vote in favour of the peer's.
@@ -41,14 +43,15 @@ impl Driver {
     pub fn on_peer_congested(&mut self, group: RaftGroupId, peer: PeerId, until_ms: u64) {
         let Some(slot) = self.slot_of(group) else { return };
         let now_ms = self.now_ms;
+        self.group_at(slot).expire_congestion(now_ms);
         let peers = &mut self.group_at(slot).congested_peers;
-        peers.retain(|one| one.until_ms > now_ms);
         match peers.iter_mut().find(|one| one.peer == peer) {
             Some(known) => known.until_ms = until_ms,
             None => peers.push(CongestedPeer {
                 peer,
                 until_ms,
                 silent_ticks: 0,
+                is_incoming_link_down: false,
                 abandoned_term: None,
                 yielded_term: None,
                 probed_ms: None,
@@ -60,7 +63,7 @@ impl Driver {
     pub(super) fn ticks_under_congestion(&mut self, slot: usize, ticks: u64) -> u64 {
         let (now_ms, patience_ticks) = (self.now_ms, SLOWDOWN * self.config.election_ticks as u64);
         let group = self.group_at(slot);
-        group.congested_peers.retain(|one| one.until_ms > now_ms);
+        group.expire_congestion(now_ms);
         let mut counted_ticks = ticks;
         for index in 0..group.congested_peers.len() {
             let CongestedPeer { peer, silent_ticks, .. } = group.congested_peers[index];
@@ -81,6 +84,18 @@ impl Driver {
 }
 
 impl Group {
+    /// Forgets the peers whose congestion has ended. Call this before reading `congested_peers`.
+    pub(super) fn expire_congestion(&mut self, now_ms: u64) {
+        self.congested_peers.retain(|one| one.until_ms > now_ms);
+    }
+
+    /// Stops waiting for a peer until its next message. Its node may stay congested in the other direction.
+    pub(super) fn stop_awaiting(&mut self, peer: PeerId) {
+        if let Some(congested) = self.congested_peers.iter_mut().find(|one| one.peer == peer) {
+            congested.is_incoming_link_down = true;
+        }
+    }
+
     /// Returns whether this replica's timer waits for a message from a peer that is connected.
     fn awaits(&self, congested: &CongestedPeer) -> bool {
         let (raft, peer) = (&self.node.raft, congested.peer);
@@ -97,27 +112,25 @@ impl Group {
             // A pre-vote can be repeated without harm, and late responses count for the next one.
             StateRole::PreCandidate => false,
         };
-        is_awaited && !self.is_unreachable(peer)
+        is_awaited && !congested.is_incoming_link_down && !self.is_unreachable(peer)
     }
 
     /// Returns whether this replica has voted for a congested candidate or yielded to it, and so must not disturb it.
-    pub(super) fn awaits_congested_candidate(&self, now_ms: u64) -> bool {
-        self.node.raft.state == StateRole::Follower
-            && self.congested_peers.iter().any(|one| one.until_ms > now_ms && self.awaits(one))
+    pub(super) fn awaits_congested_candidate(&self) -> bool {
+        self.node.raft.state == StateRole::Follower && self.congested_peers.iter().any(|one| self.awaits(one))
     }
 
     /// Returns whether a peer's responses are old ones from a queue. The peer gets no heartbeats any more, so it may already
     /// follow another leader.
-    pub(super) fn is_draining_backlog(&self, peer: PeerId, now_ms: u64) -> bool {
-        self.congested_peers.iter().any(|one| one.peer == peer && one.until_ms > now_ms)
-            && self.is_unreachable(peer)
+    pub(super) fn is_draining_backlog(&self, peer: PeerId) -> bool {
+        self.congested_peers.iter().any(|one| one.peer == peer) && self.is_unreachable(peer)
     }
 
     /// Returns whether a response must not make raft-rs send anything. It would repeat its probing append, with all its entries,
     /// for every heartbeat that was queued ahead of the first one.
     pub(super) fn would_repeat_probe(&mut self, from: PeerId, message: &Message, now_ms: u64) -> bool {
         let raft = &self.node.raft;
-        let congested = self.congested_peers.iter_mut().find(|one| one.peer == from && one.until_ms > now_ms);
+        let congested = self.congested_peers.iter_mut().find(|one| one.peer == from);
         let Some(congested) =
             congested.filter(|_| raft.state == StateRole::Leader && raft.term == message.term)
         else {
@@ -140,6 +153,7 @@ impl Group {
     /// Call this before raft-rs handles a peer's message.
     pub(super) fn on_message_under_congestion(&mut self, from: PeerId, message: &Message) {
         let Some(congested) = self.congested_peers.iter_mut().find(|one| one.peer == from) else { return };
+        congested.is_incoming_link_down = false;
         let (raft, kind) = (&self.node.raft, message.get_msg_type());
         let term = raft.term;
         let is_vote_request = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);

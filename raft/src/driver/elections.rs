@@ -221,9 +221,10 @@ impl Driver {
         }
         let now_ms = self.now_ms;
         let group = self.group_at(slot);
+        group.expire_congestion(now_ms);
         if group.node.raft.leader_id != raft::INVALID_ID
             || !group.node.raft.promotable()
-            || group.awaits_congested_candidate(now_ms)
+            || group.awaits_congested_candidate()
         {
             return;
         }

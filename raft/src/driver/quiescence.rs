@@ -178,7 +178,7 @@ impl Driver {
                 term: pre_step.term,
                 kind: pre_step.kind,
                 context: &pre_step.context,
-                arrived_after_pause: arrived_after_pause && !group.is_draining_backlog(pre_step.from, now_ms),
+                arrived_after_pause: arrived_after_pause && !group.is_draining_backlog(pre_step.from),
             };
             if group.record_response(&received, now_ms) {
                 self.on_quorum_confirmed(slot);

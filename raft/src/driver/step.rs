@@ -41,6 +41,7 @@ impl Driver {
         if message.get_msg_type() == MessageType::MsgAppendResponse {
             group.backpressured_peers.retain(|peer| *peer != from);
         }
+        group.expire_congestion(now_ms);
         group.on_message_under_congestion(from, &message);
         let would_repeat_probe = group.would_repeat_probe(from, &message, now_ms);
         let result = match would_repeat_probe || group.is_throttled_response(&message) {

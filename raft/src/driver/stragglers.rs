@@ -31,6 +31,7 @@ impl Driver {
     /// the peer has nothing to say. The connection to that node may still be up.
     pub fn on_incoming_link_down(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
+        self.group_at(slot).stop_awaiting(peer);
         let raft = &self.group_at(slot).node.raft;
         if raft.state == StateRole::Leader {
             self.set_straggler(slot, peer, true);

@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use chronik_net_codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
-use chronik_wal::types::{NodeId, RaftGroupId};
+use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
 
 use super::*;
-use crate::ShardLimits;
 use crate::message::{Acks, PeerMessage};
+use crate::{Event, ShardLimits};
 
 /// Tells every node that all others are congested for the next minute.
 fn report_congestion(cluster: &mut Cluster) {
@@ -172,4 +172,44 @@ fn an_election_ends_although_each_message_takes_longer_than_the_election_timeout
         cluster.current_leader(group).is_some()
     });
     assert!(has_leader);
+}
+
+/// Reports to `to` that its connection from `from` is down.
+fn report_incoming_link_down(cluster: &mut Cluster, from: i32, to: i32) {
+    let shard = &mut cluster[to].shard;
+    shard.replication.on_incoming_link_down(&mut shard.context, NodeId(from), ShardId(0), 1);
+}
+
+#[test]
+fn a_leader_that_is_cut_off_in_one_direction_during_congestion_is_replaced_promptly() {
+    for can_send in [false, true] {
+        let (mut cluster, group, leader) = Cluster::with_topic();
+        report_congestion(&mut cluster);
+        cluster.produce(leader, group, small_batch(), Acks::All);
+        cluster.drop_filter =
+            Some(Box::new(move |from, to, _| if can_send { to.0 == leader } else { from.0 == leader }));
+        for other in cluster.other_running_nodes(leader) {
+            let (from, to) = if can_send { (other, leader) } else { (leader, other) };
+            cluster[from].handle(Event::NodeDown { node: NodeId(to), refused: false });
+            report_incoming_link_down(&mut cluster, from, to);
+        }
+        report_congestion(&mut cluster);
+        cluster.advance(3_000);
+        assert!(cluster.current_leader(group).is_some_and(|next| next != leader), "can send: {can_send}");
+    }
+}
+
+#[test]
+fn a_congested_peer_is_awaited_again_after_it_has_reconnected() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
+    report_congestion(&mut cluster);
+    for other in cluster.other_running_nodes(leader) {
+        report_incoming_link_down(&mut cluster, leader, other);
+    }
+    cluster.produce(leader, group, small_batch(), Acks::All);
+    cluster.advance(10);
+    let before = leaderships(&cluster, group);
+    cluster.send_produce(leader, group, small_batch(), Acks::All);
+    hold_messages(&mut cluster, 4_000);
+    assert_eq!(leaderships(&cluster, group), before);
 }
