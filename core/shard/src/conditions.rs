@@ -59,6 +59,24 @@ impl Shard {
             && !context.snapshot.lacks_majority(view)
     }
 
+    /// Returns why a partition that this shard leads is offline, if the cause is its quorum or the shard's memory.
+    pub(crate) fn offline_leader_cause(
+        &self,
+        partition: &Partition,
+        is_memory_exhausted: bool,
+    ) -> Option<&'static str> {
+        let cause = if self.context.needs_hung_disk(partition.group) {
+            "partitions led by this node reject records, because their quorum needs a hung disk"
+        } else if self.context.needs_lagging_follower(partition) {
+            "partitions led by this node reject records until a follower that their quorum needs has caught up"
+        } else if is_memory_exhausted {
+            "partitions led by this node reject records, because offline partitions fill their shard's memory"
+        } else {
+            return None;
+        };
+        Some(cause)
+    }
+
     fn add_replica_conditions(&self, conditions: &mut Conditions) {
         let context = &self.context;
         for identity in context.corrupt.values().map(|replica| &replica.identity) {
@@ -95,6 +113,7 @@ impl Shard {
                 (&name.topic, name.index),
             );
         }
+        let is_memory_exhausted = context.is_memory_exhausted();
         let mut add = |kind, group, cause| {
             if let Some(Partition { name, .. }) = context.partitions.get(&group) {
                 conditions.add_partition(kind, context.node.0, cause, (&name.topic, name.index));
@@ -158,24 +177,8 @@ impl Shard {
                     "partitions led by this node serve no client until they have copied their records from the object store (see `store check`)",
                 );
             }
-            if context.needs_hung_disk(group) {
-                add(
-                    Kind::PartitionsOffline,
-                    group,
-                    "partitions led by this node reject records, because their quorum needs a hung disk",
-                );
-            } else if context.needs_lagging_follower(partition) {
-                add(
-                    Kind::PartitionsOffline,
-                    group,
-                    "partitions led by this node reject records until a follower that their quorum needs has caught up",
-                );
-            } else if context.is_memory_exhausted() {
-                add(
-                    Kind::PartitionsOffline,
-                    group,
-                    "partitions led by this node reject records, because offline partitions fill their shard's memory",
-                );
+            if let Some(cause) = self.offline_leader_cause(partition, is_memory_exhausted) {
+                add(Kind::PartitionsOffline, group, cause);
             }
             let Some(view) = context.partition_view(group).filter(|view| view.replicas.len() > 1) else {
                 continue;

@@ -51,6 +51,11 @@ pub(super) struct PinnedBytes {
     excess: u64,
 }
 
+/// Returns the part of a budget that one role may use while no memory is pinned.
+fn role_share_of(budget_bytes: u64) -> u64 {
+    budget_bytes - budget_bytes / 4
+}
+
 impl PinnedBytes {
     fn total(self) -> u64 {
         self.leader + self.follower
@@ -112,7 +117,7 @@ impl ShardContext {
     /// Counts the memory that the partitions which cannot commit pin. Called every second.
     pub(super) fn count_pinned_memory(&mut self, stalled: &[RaftGroupId]) {
         let (mut pinned, mut uncommitted_bytes) = (PinnedBytes::default(), 0);
-        let role_share = self.limits.tail_bytes_max - self.limits.tail_bytes_max / 4;
+        let role_share = role_share_of(self.limits.tail_bytes_max);
         for &group in stalled {
             uncommitted_bytes += self.driver.uncommitted_bytes_of(group) as u64;
             let (bytes, is_leader) = self.driver.tail_bytes_of(group);
@@ -187,7 +192,7 @@ impl ShardContext {
     /// Returns the memory that either all leader replicas or all follower replicas may use, besides what they pin.
     fn per_role_bytes_max(&self) -> u64 {
         let bytes = self.unpinned_bytes();
-        if self.has_pinned_memory() { bytes / 2 } else { bytes - bytes / 4 }
+        if self.has_pinned_memory() { bytes / 2 } else { role_share_of(bytes) }
     }
 
     pub(super) fn disk_is_full(&self) -> bool {

@@ -355,6 +355,7 @@ impl Shard {
             conditions: self.conditions(),
             ..Totals::default()
         };
+        let is_memory_exhausted = self.context.is_memory_exhausted();
         for (group, partition) in &self.context.partitions {
             if *group == RaftGroupId::METADATA {
                 continue;
@@ -365,9 +366,8 @@ impl Shard {
             match self.context.driver.leadership(*group) {
                 Some(Leadership::Leader { .. }) => {
                     totals.leaders += 1;
-                    let context = &self.context;
                     totals.offline +=
-                        usize::from(context.is_quorum_stalled(partition) || context.is_memory_exhausted());
+                        usize::from(self.offline_leader_cause(partition, is_memory_exhausted).is_some());
                     totals.open_in_partitions += partition.producers.open_transaction_count();
                     totals.moving += usize::from(self.is_reassigning(partition));
                     let in_sync = self.isr_of(partition);

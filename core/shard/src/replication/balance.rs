@@ -190,20 +190,27 @@ impl Replication {
 
     /// Transfers leadership to a node that accepts clients. This one may be unable to for long: it cannot register while
     /// there is no active controller, and offline partitions may fill its memory.
-    fn transfer_from_unavailable(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    ///
+    /// The target's memory may be exhausted too, which this node cannot see. Leadership therefore moves to the next replica
+    /// in the assignment, so that it reaches all of them and does not alternate between two.
+    pub(crate) fn transfer_from_unavailable(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let can_commit =
             context.leader_partition(group).is_ok_and(|(one, _)| !context.is_quorum_stalled(one));
-        if group == RaftGroupId::METADATA || !can_commit || context.leader_term(group).is_err() {
+        if group == RaftGroupId::METADATA || !can_commit {
             return;
         }
         self.refresh_isr(context, group);
         // A transfer to a replica that lags would only block producers.
         let (commit, members) =
             (context.driver.commit(group).unwrap_or_default(), context.driver.progress(group));
-        let target = self.eligible_transferees(context, group).into_iter().find(|(node, peer)| {
+        let candidates = self.eligible_transferees(context, group).into_iter().filter(|(node, peer)| {
             !context.health.of(*node).is_starting
                 && members.iter().any(|member| member.peer == *peer && member.matched >= commit)
         });
+        let assigned = &context.partitions[&group].members;
+        let index_of = |node: NodeId| assigned.iter().position(|member| member.node == node);
+        let local_index = index_of(context.node);
+        let target = candidates.min_by_key(|(node, _)| (index_of(*node) < local_index, index_of(*node)));
         if target.is_some_and(|(_, peer)| context.driver.transfer_leader(group, peer)) {
             self.balance.in_progress.insert(group);
         }

@@ -23,6 +23,16 @@ fn tail_bytes(cluster: &Cluster, node: i32) -> usize {
     cluster[node].shard.context.driver.tail_bytes()
 }
 
+/// Drops the Raft messages of `groups`, so that they lose their quorum.
+fn drop_messages_of(cluster: &mut Cluster, groups: &[RaftGroupId]) {
+    let groups = groups.to_vec();
+    cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
+        PeerMessage::Raft { group, .. } => groups.contains(group),
+        PeerMessage::Heartbeats(all) => all.iter().any(|(group, _)| groups.contains(group)),
+        _ => false,
+    }));
+}
+
 /// Three nodes with little memory, and two partitions: the node `slow` follows one and leads the other.
 struct SlowNodeFixture {
     cluster: Cluster,
@@ -197,11 +207,7 @@ fn partitions_that_stall_under_load_leave_memory_for_the_others_and_for_the_cont
         if leader != node {
             transfer(&mut cluster, leader, stalled, node);
         }
-        cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
-            PeerMessage::Raft { group, .. } => groups[..=index].contains(group),
-            PeerMessage::Heartbeats(all) => all.iter().any(|(group, _)| groups[..=index].contains(group)),
-            _ => false,
-        }));
+        drop_messages_of(&mut cluster, &groups[..=index]);
         for _ in 0..40 {
             cluster.send_produce(node, stalled, large_batch(), Acks::All);
         }
@@ -233,11 +239,7 @@ fn a_pinned_batch_that_is_larger_than_the_budget_leaves_memory_for_the_others() 
     let oversized = || batch_of_size(BUDGET_BYTES * 3 / 2);
     assert_eq!(cluster.produce(node, stalled, oversized(), Acks::All).error, ErrorCode::None);
     cluster.advance(1_000);
-    cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
-        PeerMessage::Raft { group, .. } => *group == stalled,
-        PeerMessage::Heartbeats(all) => all.iter().any(|(group, _)| *group == stalled),
-        _ => false,
-    }));
+    drop_messages_of(&mut cluster, &[stalled]);
     cluster.send_produce(node, stalled, oversized(), Acks::All);
     cluster.advance(5_000);
     let pinned_bytes = tail_bytes(&cluster, node);
@@ -247,6 +249,46 @@ fn a_pinned_batch_that_is_larger_than_the_budget_leaves_memory_for_the_others() 
         assert!(tail_bytes(&cluster, node) <= pinned_bytes + BUDGET_BYTES / 4);
     }
     assert_eq!(cluster.produce(node, working, oversized(), Acks::All).error, ErrorCode::KafkaStorageError);
+}
+
+#[test]
+fn a_pinned_tail_extends_the_budget_only_once() {
+    let limits = ShardLimits { tail_bytes_max: BUDGET_BYTES as u64, ..Setup::default().limits };
+    let mut cluster = Cluster::with_setup(&Setup { limits, ..Setup::default() });
+    let stalled = cluster.create_topic(TOPIC, 1, &[]);
+    let node = cluster.wait_for_leader(stalled);
+    let oversized = || batch_of_size(BUDGET_BYTES * 3 / 2);
+    assert_eq!(cluster.produce(node, stalled, oversized(), Acks::All).error, ErrorCode::None);
+    cluster.advance(1_000);
+    drop_messages_of(&mut cluster, &[stalled]);
+    cluster.send_produce(node, stalled, oversized(), Acks::All);
+    cluster.advance(5_000);
+    let context = &mut cluster[node].shard.context;
+    assert!(!context.is_memory_exhausted());
+    // A smaller budget raises the tail's excess, as a growing tail would.
+    context.limits.tail_bytes_max /= 2;
+    context.count_pinned_memory(&[stalled]);
+    assert!(context.is_memory_exhausted());
+}
+
+#[test]
+fn leadership_that_unavailable_shards_give_up_reaches_every_replica() {
+    let (mut cluster, group, mut leader) = Cluster::with_topic();
+    let mut leaders = Vec::new();
+    for _ in 0..3 {
+        cluster.advance(500);
+        let shard = &mut cluster[leader].shard;
+        shard.replication.transfer_from_unavailable(&mut shard.context, group);
+        // The request makes the shard take a step.
+        cluster.send_produce(leader, group, small_batch(), Acks::All);
+        cluster.wait_until("another node leads", |cluster| {
+            cluster.current_leader(group).is_some_and(|node| node != leader)
+        });
+        leader = cluster.wait_for_leader(group);
+        leaders.push(leader);
+    }
+    leaders.sort_unstable();
+    assert_eq!(leaders, [1, 2, 3]);
 }
 
 #[test]
@@ -299,11 +341,7 @@ fn a_shard_whose_memory_is_pinned_gives_up_its_working_partitions() {
         if leader != node {
             transfer(&mut cluster, leader, stalled, node);
         }
-        cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
-            PeerMessage::Raft { group, .. } => groups[..=index].contains(group),
-            PeerMessage::Heartbeats(all) => all.iter().any(|(group, _)| groups[..=index].contains(group)),
-            _ => false,
-        }));
+        drop_messages_of(&mut cluster, &groups[..=index]);
         for _ in 0..40 {
             cluster.send_produce(node, stalled, large_batch(), Acks::All);
         }
