@@ -195,13 +195,26 @@ fn one_node_continues_alone_with_every_coordinator() {
     let mut cluster = start("majority-gone");
     lose(&mut cluster, &[2, 3, 4, 5]);
     cluster.stop(1);
-    let [recover, revive] = &commands_of("A majority of the nodes is gone")[..] else {
-        panic!("two commands")
+    let [recover, revive, replicate] = &commands_of("A majority of the nodes is gone")[..] else {
+        panic!("three commands")
     };
     let recover = recover.replace("/var/lib/chronik", cluster.data_dir(1).to_str().unwrap());
     program::run("cluster recover", Command::new(server_binary()).args(recover.split(' ')).arg("--yes"));
     cluster.restart(1);
     assert_everyone_has_a_coordinator(&mut cluster);
     assert!(cluster.run_command(revive).contains("recovered 1 partition(s)"));
+    assert_eq!(cluster.readable("orders"), 20);
+
+    for node in [2, 3] {
+        cluster.restart(node);
+        cluster.run_command(&format!("cluster add {node}"));
+    }
+    cluster.run_command(replicate);
+    cluster.wait("every partition has three replicas", FORMATION_TIMEOUT, |cluster| {
+        let mut partitions =
+            [("orders", 0), ("orders", 1), ("orders", 2), ("__consumer_offsets", 0)].into_iter();
+        partitions.all(|(topic, partition)| cluster.replicas(topic, partition).len() == 3)
+    });
+    cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!(cluster.readable("orders"), 20);
 }

@@ -31,7 +31,8 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let disk = OsDisk;
     let recovery = plan(&disk, &args.data_dir).map_err(rejected)?;
     // The warning always goes to standard error, even with --yes.
-    let _ = write!(io::stderr(), "{}", warning(recovery.summary()));
+    let lagging = recovery.lagging().to_vec();
+    let _ = write!(io::stderr(), "{}", warning(recovery.summary(), &lagging));
     if recovery.uses_store() {
         let _ = writeln!(
             io::stderr(),
@@ -45,36 +46,49 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     }
     let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
     let summary = recovery.execute().map_err(rejected)?;
-    Ok(Outcome::success(summarize(&summary) + store_note, json(&summary, !store_note.is_empty())))
+    Ok(Outcome::success(summarize(&summary) + store_note, json(&summary, &lagging, !store_note.is_empty())))
 }
 
-fn warning(summary: &RecoverySummary) -> String {
+/// Lists partitions with the name of each topic only once, as in `orders-0,2; users-1`.
+fn list_by_topic(partitions: &[String]) -> String {
+    let mut by_topic = BTreeMap::<&str, Vec<&str>>::new();
+    for (topic, index) in partitions.iter().filter_map(|name| name.rsplit_once('-')) {
+        by_topic.entry(topic).or_default().push(index);
+    }
+    Vec::from_iter(by_topic.iter().map(|(topic, indexes)| format!("{topic}-{}", indexes.join(","))))
+        .join("; ")
+}
+
+fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
     let node = summary.node;
     let others: Vec<String> = summary.others.iter().map(ToString::to_string).collect();
     let mut text = format!(
         "WARNING: node {node} is about to continue ALONE as cluster {}.\n- The nodes [{}] are abandoned. \
          Every record stored only on them is LOST, acknowledged or not.\n- Their data directories must \
-         never be used again: nodes started with them would form a second cluster with the same id. Empty \
-         the directories, then add the nodes again as new nodes (cluster add).\n- {} partition(s) continue \
-         on this node with one replica each; restore their replication factor with cluster add and a \
-         reassignment.\n",
+         never be used again: nodes started with them would form a second cluster with the same id. Save \
+         the records that only they have (core/docs/gone-for-good.md), empty the directories, and add the \
+         nodes again as new nodes (cluster add).\n- {} partition(s) continue on this node with one replica \
+         each; restore their replication factor with `topic alter NAME --replicas 3` once the nodes are added.\n",
         summary.cluster_id,
         others.join(", "),
         summary.kept
     );
     text.push_str("- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n");
     if !summary.elsewhere.is_empty() {
-        let mut by_topic = BTreeMap::<&str, Vec<&str>>::new();
-        for (topic, index) in summary.elsewhere.iter().filter_map(|name| name.rsplit_once('-')) {
-            by_topic.entry(topic).or_default().push(index);
-        }
-        let named = by_topic.iter().map(|(topic, indexes)| format!("{topic}-{}", indexes.join(",")));
-        let named = Vec::from_iter(named).join("; ");
+        let named = list_by_topic(&summary.elsewhere);
         text.push_str(&format!(
             "- {} partition(s) have NO replica on this node: {named}. Those of coordinators start empty, so \
              groups may lose their offsets. The others stay offline until they are deleted, or until `cluster \
              recover-partitions` starts them empty.\n",
             summary.elsewhere.len()
+        ));
+    }
+    if !lagging.is_empty() {
+        text.push_str(&format!(
+            "- {} partition(s) were NOT IN SYNC on this node, for example because they were being moved here: {}. \
+             Any number of their records may be missing, and another node may have them.\n",
+            lagging.len(),
+            list_by_topic(lagging)
         ));
     }
     for (partition, reason) in &summary.damaged {
@@ -106,7 +120,7 @@ fn summarize(summary: &RecoverySummary) -> String {
     )
 }
 
-fn json(summary: &RecoverySummary, is_store_read_only: bool) -> serde_json::Value {
+fn json(summary: &RecoverySummary, lagging: &[String], is_store_read_only: bool) -> serde_json::Value {
     json!({
         "node": summary.node.0,
         "cluster_id": summary.cluster_id,
@@ -114,6 +128,7 @@ fn json(summary: &RecoverySummary, is_store_read_only: bool) -> serde_json::Valu
         "partitions_kept": summary.kept,
         "store_read_only": is_store_read_only,
         "partitions_without_a_replica": summary.elsewhere,
+        "partitions_not_in_sync": lagging,
         "damaged": summary.damaged.iter().map(|(partition, _)| partition).collect::<Vec<_>>(),
     })
 }
@@ -137,7 +152,8 @@ mod tests {
 
     #[test]
     fn warning_lists_everything_that_is_lost() {
-        let text = warning(&summary_with_two_lost_nodes());
+        let text = warning(&summary_with_two_lost_nodes(), &["t-1".to_owned(), "t-2".to_owned()]);
+        assert!(text.contains("2 partition(s) were NOT IN SYNC") && text.contains("t-1,2."), "{text}");
         for part in
             ["ALONE", "[2, 3] are abandoned", "LOST", "NO replica on this node", "t-4", "a flipped bit"]
         {

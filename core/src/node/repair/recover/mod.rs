@@ -46,6 +46,8 @@ pub struct Recovery<'a> {
     identity: Identity,
     template: WalConfig,
     summary: RecoverySummary,
+    /// The kept partitions whose copy on this node was not in sync.
+    lagging: Vec<String>,
 }
 
 /// A summary of what the recovery keeps and what it abandons.
@@ -95,7 +97,7 @@ pub(crate) fn plan_with<'a>(
         others: state.brokers().keys().copied().filter(|node| *node != identity.node).collect(),
         ..RecoverySummary::default()
     };
-    let mut recovery = Recovery { repair, data_dir, identity, template, summary };
+    let mut recovery = Recovery { repair, data_dir, identity, template, summary, lagging: Vec::new() };
     let state = recovery.plan_partitions(state)?;
     recovery.plan_metadata(prefix, state);
     Ok(recovery)
@@ -108,6 +110,11 @@ impl Recovery<'_> {
         &self.summary
     }
 
+    /// Returns the kept partitions whose copy on this node was not in sync, according to the node's own metadata.
+    pub(crate) fn lagging(&self) -> &[String] {
+        &self.lagging
+    }
+
     /// Returns whether the node has an object store, which it may only read after the recovery.
     pub(crate) fn uses_store(&self) -> bool {
         self.identity.uses_store
@@ -118,7 +125,7 @@ impl Recovery<'_> {
     /// # Errors
     /// See [`RepairError`]; nothing has been changed then.
     pub fn execute(self) -> Result<RecoverySummary, RepairError> {
-        let Self { repair, data_dir, identity, template, summary } = self;
+        let Self { repair, data_dir, identity, template, summary, .. } = self;
         repair.prepare_files()?;
         repair_wals(repair.disk, data_dir, identity, &template, &repair.repaired_groups)?;
         outdated::clear(repair.disk, data_dir)
@@ -164,6 +171,10 @@ impl Recovery<'_> {
                         restart_empty(&mut state);
                     }
                     continue;
+                }
+                let is_member = assigned.is_some_and(|replica| !partition.adding.contains(&replica));
+                if !is_member || !partition.in_sync.contains(&node) {
+                    self.lagging.push(partition_id.directory_name());
                 }
                 for files in set_aside.iter().filter(|files| files.group == group) {
                     let reason = format!(

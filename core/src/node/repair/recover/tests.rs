@@ -42,11 +42,11 @@ fn group_state_with_voters(peers: &[u64]) -> GroupState {
 /// Creates node 1 of three, with the topic `orders`. Each of its two local partitions has five records, none
 /// of which is known to be committed.
 fn node_of_three() -> SimDisk {
-    node_of_three_after(None)
+    node_of_three_after(|_| None)
 }
 
-/// Like [`node_of_three`], with a further command at the end of the metadata log.
-fn node_of_three_after(last_command: Option<Command>) -> SimDisk {
+/// Like [`node_of_three`], with a further command at the end of the metadata log. `last_command` gets an unused peer id.
+fn node_of_three_after(last_command: impl FnOnce(PeerId) -> Option<Command>) -> SimDisk {
     let disk = SimDisk::new(7);
     identity().store(&disk, Path::new(DATA)).unwrap();
     let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::empty()).unwrap();
@@ -72,7 +72,7 @@ fn node_of_three_after(last_command: Option<Command>) -> SimDisk {
     ];
     let (name, configs) = ("orders".to_owned(), BTreeMap::new());
     commands.push(Command::CreateTopic { id: Uuid::from_u128(5), name, configs, partitions });
-    commands.extend(last_command);
+    commands.extend(last_command(PeerId(peer)));
     wal.put_state(RaftGroupId::METADATA, &group_state_with_voters(&[1, 2, 3]));
     wal.put_entry(RaftGroupId::METADATA, RaftIndex(0), &empty_entry(1, 3, 0));
     wal.put_entry(RaftGroupId::METADATA, RaftIndex(2), &batch_entry(2, 3, 0, &command::encode(&commands)));
@@ -113,13 +113,33 @@ fn metadata_of(disk: &SimDisk) -> (GroupState, MetadataState) {
 
 #[test]
 fn a_node_that_knows_of_its_unregistration_keeps_its_replicas() {
-    let disk = node_of_three_after(Some(Command::UnregisterBroker { node: NODE }));
+    let disk = node_of_three_after(|_| Some(Command::UnregisterBroker { node: NODE }));
     assert_eq!(run(&disk).unwrap().kept, 2);
     let (group, metadata) = metadata_of(&disk);
     assert_eq!(metadata.brokers().keys().collect::<Vec<_>>(), [&NODE]);
     let members = metadata.metadata_replicas();
     assert!(members.is_complete() && members.of_node(NODE).unwrap().peer == group.peer);
     assert_eq!(recover_wal(&disk).groups[&GROUPS[0]].entries.len(), 7);
+}
+
+#[test]
+fn copies_that_were_not_in_sync_are_reported() {
+    let lagging = |disk: SimDisk| {
+        let data = Path::new(DATA);
+        let identity = load_identity(&disk, data, None).unwrap();
+        plan_with(&disk, data, identity, wal_config()).unwrap().lagging().to_vec()
+    };
+    assert!(lagging(node_of_three()).is_empty());
+
+    let id = Uuid::from_u128(5);
+    let (leader, in_sync) = (NodeId(2), vec![NodeId(2), NodeId(3)]);
+    let isr_shrinks = Command::RecordLeader { id, partition: 0, term: Term(3), leader, in_sync };
+    assert_eq!(lagging(node_of_three_after(|_| Some(isr_shrinks))), ["orders-0"]);
+
+    let move_here = |peer| {
+        Some(Command::PlaceReplicas { id, partition: 2, replicas: vec![Replica { node: NODE, peer }] })
+    };
+    assert_eq!(lagging(node_of_three_after(move_here)), ["orders-2"]);
 }
 
 #[test]
