@@ -13,7 +13,7 @@ use chronik_tests::{lock, paths, program};
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::{
     ElectLeadersRequest, ElectLeadersResponse, FindCoordinatorRequest, FindCoordinatorResponse,
-    InitProducerIdRequest, InitProducerIdResponse,
+    InitProducerIdRequest, InitProducerIdResponse, UnregisterBrokerRequest, UnregisterBrokerResponse,
 };
 use serde_json::Value;
 
@@ -124,6 +124,27 @@ fn a_rack_is_gone_and_its_nodes_are_replaced_or_removed() {
     (1..=4).for_each(|node| cluster.spawn(node));
     cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!((cluster.produce("orders", 0, &["new"]).1, cluster.replicas("orders", 0).len()), (10, 3));
+}
+
+#[test]
+fn the_replicas_of_an_unregistered_node_are_replaced() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("unregistered-drain");
+    lose(&mut cluster, &[5]);
+    let request = UnregisterBrokerRequest::default().with_broker_id(5.into());
+    cluster.wait("node 5 is unregistered", FORMATION_TIMEOUT, |cluster| {
+        let _: UnregisterBrokerResponse =
+            cluster.connect(1).request(ApiKey::UnregisterBroker, 0, &request).unwrap();
+        cluster.try_command("cluster status").1.contains("nodes 4 ")
+    });
+    assert!(cluster.run_command("cluster drain 5").contains("already unregistered"));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    for partition in 0..3 {
+        let replicas = cluster.replicas("orders", partition);
+        assert!(replicas.len() == 3 && !replicas.contains(&5), "{replicas:?}");
+    }
+    assert_eq!(cluster.readable("orders"), 30);
+    assert!(matches!(cluster.try_command("cluster drain 5"), (Some(1), text) if text.contains("no node 5")));
 }
 
 #[test]

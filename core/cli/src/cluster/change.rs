@@ -81,6 +81,15 @@ impl ClusterAdmin {
     /// `cluster drain`.
     pub(super) fn drain(&mut self, node: i32, shrink: bool) -> Result<Outcome, Failure> {
         let mut count = 0;
+        let view = self.read_view_of_all_replicas_on(node)?;
+        // `kafka-cluster.sh unregister` leaves a node's replicas assigned to it.
+        if view.leader_and_replica_counts(node).1 == 0 {
+            check_node_exists(&view, node)?;
+        }
+        let next_step = match view.nodes.contains_key(&node) {
+            true => format!("remove it with: cluster remove {node}"),
+            false => "it is already unregistered".to_owned(),
+        };
         // Repeat until the plan is empty, because topics that are created during the drain may still get
         // replicas on the node.
         loop {
@@ -107,9 +116,7 @@ impl ClusterAdmin {
                 )));
             }
         }
-        let text = format!(
-            "node {node} is drained ({count} replicas moved); remove it with: cluster remove {node}\n"
-        );
+        let text = format!("node {node} is drained ({count} replicas moved); {next_step}\n");
         Ok(Outcome::success(text, json!({ "node": node, "moved": count })))
     }
 
@@ -590,7 +597,6 @@ fn check_no_target_is_drained(view: &View, moves: &[Move]) -> Result<(), Failure
 }
 
 fn drain_plan(view: &View, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
-    check_node_exists(view, node)?;
     let drain = plan::drain(view, node, shrink);
     if !drain.stuck.is_empty() {
         let (count, examples) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));

@@ -224,8 +224,8 @@ fn send(client: &mut Client, request: &RecoveryRequest) -> Result<Vec<PartitionR
                 continue;
             }
             Some(error) if error.is_retriable() => format!(
-                "no active controller can recover the partitions ({reason}); if a majority of all nodes is permanently \
-                 lost, use `cluster recover --unsafe`"
+                "the active controller is busy, or there is none ({reason}); if `cluster status` shows that a majority of \
+                 all nodes is up, run the command again, and otherwise start them or see core/docs/gone-for-good.md"
             ),
             Some(_) => reason,
         }));

@@ -249,7 +249,8 @@ fn unbalanced_pairs(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
 }
 
 /// Plans setting the replication factor of a topic to `replicas`, keeping the preferred leader first. When
-/// shrinking, out-of-sync replicas are removed first, then followers from the end of the list.
+/// shrinking, out-of-sync replicas are removed first, then followers from the end of the list. If the partition has a
+/// leader, replicas on unregistered nodes are replaced.
 #[must_use]
 pub fn set_replication_factor(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
     let mut load = NodeLoad::from_view(view, &view.eligible());
@@ -257,6 +258,9 @@ pub fn set_replication_factor(view: &View, topic: &str, replicas: usize) -> Vec<
     for partition in view.partitions.iter().filter(|partition| partition.topic == topic) {
         let before = partition.target();
         let mut after = before.clone();
+        after.retain(|node| {
+            partition.leader.is_none_or(|leader| leader == *node) || view.nodes.contains_key(node)
+        });
         while after.len() > replicas.max(1) {
             let out_of_sync_index = after.iter().rposition(|node| !partition.in_sync.contains(node));
             let last_follower = || after.iter().rposition(|node| partition.leader != Some(*node));

@@ -183,6 +183,14 @@ proptest! {
 }
 
 #[test]
+fn a_replica_on_an_unregistered_node_does_not_count_for_the_replication_factor() {
+    let mut view = view_of(&[None; 3], &[&[1, 5, 2], &[5, 4, 2]]);
+    view.partitions[1].leader = None;
+    let moves = set_replication_factor(&view, "t", 3);
+    assert_eq!(moves, [Move { topic: "t".to_owned(), index: 0, replicas: vec![1, 2, 3] }]);
+}
+
+#[test]
 fn a_topic_gets_as_many_replicas_as_requested() {
     let view = view_of(&[None; 3], &[&[1], &[1], &[2, 3]]);
     let moves = set_replication_factor(&view, "t", 2);
