@@ -184,7 +184,10 @@ impl Partition {
         (is_slow || self.target_codec(records).is_some()).then_some(limits)
     }
 
-    fn limits(&self, wall_ms: i64) -> ProduceLimits {
+    /// Returns the topic's requirements for a produced batch. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn limits(&self, wall_ms: i64) -> ProduceLimits {
         ProduceLimits {
             max_message_bytes: self.config.max_message_bytes as usize,
             timestamp_type: self.config.timestamp_type,

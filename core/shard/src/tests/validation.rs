@@ -154,6 +154,28 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
 }
 
 #[test]
+fn a_shard_validates_a_bounded_number_of_records_per_step() {
+    let mut rig = Rig::new();
+    let groups = ["a", "b", "c"].map(|topic| rig.create_topic(topic, 1, &[]));
+    let many = batch_of(Compression::None, &vec![WALL_MS; 40_000], WALL_MS);
+    for base_offset in [0, 40_001] {
+        rig.hold_jobs = true;
+        let mut items = Vec::from(groups.map(|group| (group, many.clone())));
+        items.extend(groups.map(|group| (group, batch_of_values(&[b"later"], WALL_MS))));
+        let call = rig.send(Request::Produce(produce_slice(items, Acks::All)));
+        rig.run_until_idle();
+        let ends = groups.map(|group| rig.list_offset(group, -1).offset.0 - base_offset);
+        assert_eq!(ends, [40_001, 40_001, 0], "the third partition's batches wait for a helper thread");
+
+        rig.hold_jobs = false;
+        rig.run_until_idle();
+        let Some(Reply::Produce(outcomes)) = rig.take_reply(call) else { panic!("no reply to Produce") };
+        let offsets = Vec::from_iter(outcomes.iter().map(|outcome| outcome.base_offset.0 - base_offset));
+        assert_eq!(offsets, [0, 0, 0, 40_000, 40_000, 40_000]);
+    }
+}
+
+#[test]
 fn an_overloaded_queue_converts_only_batches_that_have_time_left() {
     let mut rig = Rig::new();
     let group = rig.create_topic(TOPIC, 1, &[("compression.type", "gzip")]);
