@@ -448,10 +448,11 @@ fn planted_bugs_of_the_balancer_are_found() {
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
         (InternalBug::PeerIdInherited, 467),
-        (InternalBug::CancelledCopyCounts, 249),
+        (InternalBug::CancelledCopyCounts, 251),
         (InternalBug::EarlyTakeover, 3),
-        (InternalBug::LogStartsNotCompared, 14),
+        (InternalBug::LogStartsNotCompared, 16),
         (InternalBug::ReturnedNodeAccepted, 556_887),
+        (InternalBug::DroppedReplicaAdded, 610_238),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
@@ -460,7 +461,7 @@ fn planted_bugs_of_large_clusters_are_found() {
     let bug = PlantedBug::Internal(InternalBug::OutdatedSettingsApplied);
     assert_planted_bug_is_detected(bug, 1, RunPlan::lifted_retention);
     let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);
-    assert_planted_bug_is_detected(bug, 4, RunPlan::late_cancels);
+    assert_planted_bug_is_detected(bug, 39, RunPlan::late_cancels);
 }
 
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does. To look for a new first

@@ -238,6 +238,8 @@ pub enum InternalBug {
     SurvivorsReplacedAtOnce,
     /// A leader that was replaced without noticing reports a reassignment as complete.
     CompletionUnconfirmed,
+    /// A leader adds a replica under its old peer id, although a request that drops that id may still reach the controller.
+    DroppedReplicaAdded,
     /// A node that returns while its recovery is being committed still gets the votes and acknowledgements of the survivors.
     ReturnedNodeAccepted,
     /// Retention and compaction follow settings that were changed while the node could not hear of it.

@@ -3,7 +3,7 @@
 //!
 //! Owned by the partition, on its shard; pure. The table serves OffsetForLeaderEpoch and the diverging-epoch
 //! check of Fetch, which tells a consumer that records it has read were truncated. It contains only epochs in
-//! which at least one batch was written.
+//! which at least one batch was written, and the newest one even if it is empty.
 //!
 //! Invariant: epochs and start offsets both strictly increase.
 

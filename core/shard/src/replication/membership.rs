@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::membership;
 use chronik_core_metadata::requests::ReassignmentReport;
 use chronik_core_metadata::snapshot::PartitionView;
 use chronik_net_codec::peer_protocol::REPLICA_VERIFICATION_FROM;
@@ -380,7 +381,10 @@ impl Replication {
             // too late, or this leader has not yet learned that the removal is permanent. The controller
             // decides which. In the first case the replica restarts under a new peer id, through an ordinary
             // reassignment.
-            Step::Change(MemberChange::AddLearner(peer)) if !is_reassigning => {
+            Step::Change(MemberChange::AddLearner(peer))
+                if !is_reassigning
+                    || !has_lost_base_index(context, group) && self.may_be_dropped(context, group, peer) =>
+            {
                 // Only one is replaced, and the others keep their ids and logs. Clients would be told that there is no
                 // majority if one were down while another was being replaced.
                 let peer = unreachable_former_member(context, group, target).unwrap_or(peer);
@@ -407,6 +411,22 @@ impl Replication {
             Step::Reached if !self.confirm_leadership(context, group) => round.made_progress = true,
             Step::Reached => self.report_target_reached(context, group, target),
         }
+    }
+
+    /// Returns whether a request that drops a replica from the assignment may still be on its way to the controller, or have
+    /// been applied there. If the replica joined under the same id, the Raft group would depend on a copy that its node deletes.
+    /// A new id changes the list of replicas, so that the controller ignores all earlier reports (core/docs/safety.md, rule 9).
+    fn may_be_dropped(&self, context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
+        let Some(view) = context.partition_view(group) else { return false };
+        // This leader may have sent a request for these replicas, whichever of them were the target then.
+        let may_have_reported = self.membership.barriers.get(&group).is_some_and(|barrier| {
+            view.replicas.iter().all(|replica| barrier.assignment.0.contains(replica))
+        });
+        // An earlier leader may have sent one, if the replica has left the Raft group and none has been given a new id since.
+        let has_left = view.adding.iter().all(|replica| replica.peer != peer);
+        let target = view.target();
+        let has_new_id = view.removing.iter().any(|replica| membership::is_replaced(*replica, &target));
+        (may_have_reported || has_left && !has_new_id) && !InternalBug::DroppedReplicaAdded.is_planted()
     }
 
     /// Returns whether an entry has been committed that this leader proposed after it saw the present assignment. If not,

@@ -224,6 +224,49 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
     }
 }
 
+/// The leader's report of a finished or cancelled move is held up, and the replica that it drops is assigned again. The report
+/// would match once more after a further change.
+#[test]
+fn a_replica_that_a_late_report_drops_joins_only_under_a_new_id() {
+    for is_move_finished in [true, false] {
+        let mut cluster = Cluster::new();
+        let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
+        let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+        let [source, destination] = cluster.other_running_nodes(controller)[..] else {
+            panic!("three nodes")
+        };
+        reassign(&mut cluster, &[source]);
+        produce_until_reassigned(&mut cluster, group, &[source]);
+        let drop_reports = |cluster: &mut Cluster, drops_appends: bool| {
+            cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
+                PeerMessage::Ask { body, .. } => String::from_utf8_lossy(body).contains("\"going\""),
+                PeerMessage::Raft { group: of, .. } => drops_appends && *of == group,
+                _ => false,
+            }));
+        };
+        drop_reports(&mut cluster, !is_move_finished);
+        reassign(&mut cluster, &[destination]);
+        cluster.advance(1_000);
+        if !is_move_finished {
+            reassign(&mut cluster, &[source]);
+            cluster.advance(1_000);
+        }
+        let (kept, dropped) = if is_move_finished { (destination, source) } else { (source, destination) };
+        assert_eq!(cluster.wait_for_leader(group), kept);
+        let old = partition_view(&cluster).replica_on(NodeId(dropped)).expect("the report has not arrived");
+
+        drop_reports(&mut cluster, false);
+        reassign(&mut cluster, &[dropped]);
+        cluster.wait_until("the replica leads", |cluster| {
+            let members = cluster[kept].shard.context.driver.progress(group);
+            assert!(members.iter().all(|member| member.peer != old.peer), "finished: {is_move_finished}");
+            cluster[dropped].shard.context.leader_term(group).is_ok()
+        });
+        cluster.drop_filter = None;
+        produce_until_reassigned(&mut cluster, group, &[dropped]);
+    }
+}
+
 /// Both followers have left the Raft group when the shrink is cancelled, and one of them is down.
 #[test]
 fn late_cancel_of_a_shrink_does_not_hide_the_leader_while_a_node_is_down() {

@@ -262,6 +262,8 @@ impl World {
             let directory = snapshot.brokers.get(&node_id(node)).map(|broker| *broker.directory.as_bytes());
             let is_registered = directory == Some(self.nodes[node].directory_id);
             let is_dead = machine.is_off && machine.unmounted.is_none();
+            let is_removed =
+                snapshot.departures.removed.iter().any(|id| *id.as_bytes() == self.nodes[node].directory_id);
             match machine.role {
                 // Its registration was still on its way when it was drained.
                 Role::Spare if directory.is_some() => machine.role = Role::Leaving,
@@ -273,6 +275,11 @@ impl World {
                 Role::Member if machine.is_off || machine.unmounted.is_some() => self.bring_back(node),
                 Role::Member if machine.has_returned && !is_registered => self.replace_rejected_disk(node),
                 Role::Member if is_registered => continue,
+                // A late request to unregister the dead node has hit its new directory. Its log asks for an empty one.
+                Role::Member if is_removed => {
+                    self.mount_empty_disk(node);
+                    self.switch_on(node);
+                }
                 Role::Member => {}
             }
             obstacle = Some(format!("node {} has not settled", node + 1));
