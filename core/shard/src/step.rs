@@ -53,7 +53,7 @@ impl Shard {
         self.fire_timers();
         self.context.resume_leaders();
         self.clients.retry_held(&mut self.context);
-        self.clients.step_validation(&mut self.context);
+        self.clients.start_next_validation(&mut self.context);
         self.clients.retry_stalled(&mut self.context);
         self.coordinators.retry_appends();
         let waits_for_commits = self.clients.waits_for_capacity() && !self.context.has_space_to_produce();

@@ -184,10 +184,7 @@ impl Partition {
         (is_slow || self.target_codec(records).is_some()).then_some(limits)
     }
 
-    /// Returns the topic's requirements for a produced batch. Internal.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn limits(&self, wall_ms: i64) -> ProduceLimits {
+    fn limits(&self, wall_ms: i64) -> ProduceLimits {
         ProduceLimits {
             max_message_bytes: self.config.max_message_bytes as usize,
             timestamp_type: self.config.timestamp_type,

@@ -39,6 +39,9 @@ const ENTRY_OVERHEAD_BYTES: u64 = 128;
 /// Bytes of batches after which the rest waits for the next shard step. Validating this much takes a few milliseconds.
 const STEP_BYTES_MAX: usize = 8 << 20;
 
+/// Bytes that a record counts as towards [`STEP_BYTES_MAX`] at least, because tiny records take longer per byte.
+const STEP_RECORD_BYTES_MIN: usize = 80;
+
 /// Timeout for requests that wait only for the leader's own disk.
 pub(crate) const LOCAL_TIMEOUT_MS: u64 = 30_000;
 
@@ -173,7 +176,8 @@ impl ClientRequests {
             if let Some(since_ms) = self.stalled_since_ms.take() {
                 context.metrics.pauses.record(Cause::Room, context.now.mono_ms.saturating_sub(since_ms));
             }
-            self.step_bytes += item.records.len();
+            let record_count = batch::peek(&item.records).map_or(0, |info| info.record_count.unsigned_abs());
+            self.step_bytes += item.records.len().max(record_count as usize * STEP_RECORD_BYTES_MIN);
             let outcome = match has_capacity {
                 true => self.validate_and_propose(context, WaitingBatch { slice, index, acks, item }),
                 // Waiting does not help until disk space is freed. Return an error, which the client retries.

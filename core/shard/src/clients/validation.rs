@@ -2,9 +2,9 @@
 //! to their topic's `compression.type`. This happens before they are proposed. A helper thread does the work, one job at
 //! a time.
 //!
-//! `Partition::must_decompress` selects the batches, and so does [`STEP_RECORDS_MAX`]. The job validates the whole batch
-//! and corrects its header, so the shard does not need to read the records. To preserve order, later batches for the same
-//! Raft group queue behind a batch that is being validated.
+//! `Partition::must_decompress` selects the batches. The job validates the whole batch and corrects its
+//! header, so the shard does not need to read the records. To preserve order, later batches for the same Raft
+//! group queue behind a batch that is being validated.
 //!
 //! Bounds, as in `waiting_batches.rs`: the bytes count against the shard's memory budget, and each batch
 //! belongs to a request with a deadline. A validation needs little memory beyond its input, whatever the
@@ -30,10 +30,6 @@ use crate::message::{HeaderTrust, ProduceItem, ProduceOutcome};
 use crate::partition::append::{TargetCodec, rejection};
 use crate::partition::schema_ids::AcceptedIds;
 use crate::{Job, JobOwner};
-
-/// Number of uncompressed records that the shard validates itself between two steps, which takes a few milliseconds. One
-/// request can have millions, so further batches go to the helper thread.
-const STEP_RECORDS_MAX: u64 = 100_000;
 
 /// Batches are added to a job until it has this many bytes.
 const JOB_BYTES: usize = 1 << 20;
@@ -100,21 +96,9 @@ pub(crate) struct ValidationQueue {
     charged_bytes: u64,
     /// Whether the batches of the last job have grown beyond their charge, so that the memory budget may be exceeded.
     is_overdrawn: bool,
-    /// Number of uncompressed records that were left to the shard since its last step.
-    step_records: u64,
 }
 
 impl ValidationQueue {
-    /// Returns whether the shard has time to validate a batch itself, and if so counts the records that it will read.
-    fn admit_to_step(&mut self, records: &[u8]) -> bool {
-        let info = peek(records).ok().filter(|info| info.compression() == Ok(Compression::None));
-        let total = self.step_records + info.map_or(0, |info| u64::from(info.record_count.unsigned_abs()));
-        if total <= STEP_RECORDS_MAX {
-            self.step_records = total;
-        }
-        total <= STEP_RECORDS_MAX
-    }
-
     fn push(&mut self, waiting_batch: WaitingBatch, checks: Checks) {
         *self.batch_counts.entry(waiting_batch.item.group).or_default() += 1;
         self.waiting.push_back((waiting_batch, checks));
@@ -212,9 +196,6 @@ impl ClientRequests {
             && matches!(item.header, HeaderTrust::Claimed | HeaderTrust::Known)
         {
             checks.limits = partition.must_decompress(&item.records, item.header, context.now.wall_ms);
-            if checks.limits.is_none() && !self.validation.admit_to_step(&item.records) {
-                checks.limits = Some(partition.limits(context.now.wall_ms));
-            }
             checks.target_codec = partition.target_codec(&item.records);
             if partition.config.schema_validation.is_on() && self.is_from_client(waiting_batch.slice) {
                 let is_slow = checks.target_codec.is_some() || is_slow_to_read(&item.records);
@@ -244,13 +225,8 @@ impl ClientRequests {
         context.leader_term(item.group).is_ok() || self.must_queue(context, item.group, item.records.len())
     }
 
-    /// Called once per step. The queue may be waiting for capacity.
-    pub(crate) fn step_validation(&mut self, context: &mut ShardContext) {
-        self.validation.step_records = 0;
-        self.start_next_validation(context);
-    }
-
-    fn start_next_validation(&mut self, context: &mut ShardContext) {
+    /// Also called once per step, because the queue may be waiting for capacity.
+    pub(crate) fn start_next_validation(&mut self, context: &mut ShardContext) {
         self.drop_late_batches(context);
         let queue = &mut self.validation;
         if queue.is_overdrawn {

@@ -154,24 +154,19 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
 }
 
 #[test]
-fn a_shard_validates_a_bounded_number_of_records_per_step() {
-    let mut rig = Rig::new();
-    let groups = ["a", "b", "c"].map(|topic| rig.create_topic(topic, 1, &[]));
-    let many = batch_of(Compression::None, &vec![WALL_MS; 40_000], WALL_MS);
-    for base_offset in [0, 40_001] {
-        rig.hold_jobs = true;
-        let mut items = Vec::from(groups.map(|group| (group, many.clone())));
-        items.extend(groups.map(|group| (group, batch_of_values(&[b"later"], WALL_MS))));
-        let call = rig.send(Request::Produce(produce_slice(items, Acks::All)));
-        rig.run_until_idle();
-        let ends = groups.map(|group| rig.list_offset(group, -1).offset.0 - base_offset);
-        assert_eq!(ends, [40_001, 40_001, 0], "the third partition's batches wait for a helper thread");
-
-        rig.hold_jobs = false;
+fn the_rest_of_a_request_waits_for_the_next_step_after_many_records() {
+    for (record_count, is_step_full) in [(1_i32, false), (200_000, true)] {
+        let mut rig = Rig::new();
+        let group = rig.create_topic(TOPIC, 1, &[]);
+        let later = batch_of_values(&[b"plain"], WALL_MS);
+        // Only the header's last field claims that many records, so that the WAL has space for the batch.
+        let mut first = later.clone();
+        first[batch::HEADER_BYTES - 4..batch::HEADER_BYTES].copy_from_slice(&record_count.to_be_bytes());
+        let call = rig.send(Request::Produce(produce_slice(vec![(group, first), (group, later)], Acks::All)));
+        assert_eq!(rig.shard.clients.end_step(), is_step_full);
         rig.run_until_idle();
         let Some(Reply::Produce(outcomes)) = rig.take_reply(call) else { panic!("no reply to Produce") };
-        let offsets = Vec::from_iter(outcomes.iter().map(|outcome| outcome.base_offset.0 - base_offset));
-        assert_eq!(offsets, [0, 0, 0, 40_000, 40_000, 40_000]);
+        assert_eq!(outcomes[1].error, ErrorCode::None);
     }
 }
 
