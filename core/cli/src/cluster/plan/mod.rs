@@ -124,6 +124,14 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
                 continue;
             }
         }
+        // The controller rejects a target that has an unregistered node.
+        for at in 0..after.len() {
+            if !view.nodes.contains_key(&after[at])
+                && let Some(destination) = load.least_loaded(&after)
+            {
+                after[at] = destination;
+            }
+        }
         load.adjust_counts(&before, -1);
         if before.first() == Some(&node) {
             // Prefer a replica that already has the records as the next leader. The new replica becomes the

@@ -191,6 +191,14 @@ fn a_replica_on_an_unregistered_node_does_not_count_for_the_replication_factor()
 }
 
 #[test]
+fn a_drain_also_replaces_the_other_unregistered_replicas_of_a_partition() {
+    let view = view_of(&[None; 5], &[&[1, 2, 3, 8, 9]]);
+    let mut replicas = drain(&view, 9, false).moves[0].replicas.clone();
+    replicas.sort_unstable();
+    assert_eq!(replicas, [1, 2, 3, 4, 5]);
+}
+
+#[test]
 fn a_topic_gets_as_many_replicas_as_requested() {
     let view = view_of(&[None; 3], &[&[1], &[1], &[2, 3]]);
     let moves = set_replication_factor(&view, "t", 2);
