@@ -215,12 +215,16 @@ impl Controller {
         // The cluster id must be the first command of the metadata log.
         let at = usize::from(matches!(commands.first(), Some(Command::MintClusterId { .. })));
         commands.splice(at..at, features::feature_use_commands(self, &commands));
-        for command in &commands {
-            // A command that conflicts with the state that it was planned against would be acknowledged to
-            // the client and then rejected on every node.
-            let applied = self.speculative.apply(command);
-            assert!(applied.is_ok(), "planned a conflicting command: {applied:?}");
-            self.update_load(command);
+        for planned in std::mem::take(&mut commands) {
+            let marks = self.speculative.reversal_commands(&planned);
+            for command in marks.into_iter().chain([planned]) {
+                // A command that conflicts with the state that it was planned against would be acknowledged to
+                // the client and then rejected on every node.
+                let applied = self.speculative.apply(&command);
+                assert!(applied.is_ok(), "planned a conflicting command: {applied:?}");
+                self.update_load(&command);
+                commands.push(command);
+            }
         }
         self.in_flight += usize::from(!commands.is_empty());
         Plan { commands, response, awaited }

@@ -33,7 +33,7 @@ const TRANSACTION_STATE_RECOVERED: &str = "recovery.transaction_state.";
 /// Returns whether a feature is one of these marks, and so affects no config.
 #[must_use]
 pub fn is_mark(feature: &str) -> bool {
-    feature.starts_with(DIRECTORY) || feature.starts_with(RECOVERY)
+    [DIRECTORY, RECOVERY, super::reversals::PREFIX].iter().any(|prefix| feature.starts_with(prefix))
 }
 
 /// A data directory whose node had replicas before it.
@@ -187,7 +187,7 @@ pub(super) fn is_lost(replica: Replica, broker: Option<&Broker>, mark: Option<&D
 }
 
 impl MetadataState {
-    fn features_with_prefix(&self, prefix: String) -> impl Iterator<Item = (&str, i16)> {
+    pub(super) fn features_with_prefix(&self, prefix: String) -> impl Iterator<Item = (&str, i16)> {
         let from_prefix = self.features.range(prefix.clone()..).map(|(feature, level)| (&**feature, *level));
         from_prefix.take_while(move |(feature, _)| feature.starts_with(&prefix))
     }

@@ -2,6 +2,7 @@
 //!
 //! - `marks.rs`: what the metadata stores
 //! - `reports.rs`: what replicas tell the controller and each other
+//! - `reversals.rs`: the assignments that a late report could complete
 //! - `selection.rs`: the copy from which a partition continues
 //!
 //! Invariant (core/docs/safety.md, rule 8): peer ids only increase, so the first id that was free when a data directory
@@ -9,6 +10,7 @@
 
 mod marks;
 mod reports;
+mod reversals;
 pub(crate) mod selection;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +37,7 @@ pub const BLIND_TERM_INCREASE: u64 = 100_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipView {
     marks: Arc<Marks>,
+    reversals: Arc<reversals::Reversals>,
     /// The nodes that this one has fenced because it is cut off from them, although other nodes reach them.
     pub(crate) reached_by_others: Arc<BTreeSet<NodeId>>,
     /// The last known leaders that have said that they no longer lead.
@@ -43,13 +46,18 @@ pub(crate) struct MembershipView {
 
 impl MembershipView {
     pub(crate) fn update(&mut self, feature: &str, level: i16) {
-        Arc::make_mut(&mut self.marks).update(feature, level);
+        match reversals::parse(feature) {
+            Some(key) if level == 0 => _ = Arc::make_mut(&mut self.reversals).remove(&key),
+            Some(key) => _ = Arc::make_mut(&mut self.reversals).insert(key, level),
+            None => Arc::make_mut(&mut self.marks).update(feature, level),
+        }
     }
 
     /// Keeps the pointer if the marks are unchanged, because a shard visits all its partitions for a new one.
     pub(crate) fn with_marks_of(&self, state: &MetadataState) -> Self {
         let marks = Marks::of(state);
-        if marks == *self.marks { self.clone() } else { Self { marks: marks.into(), ..self.clone() } }
+        let marks = if marks == *self.marks { Arc::clone(&self.marks) } else { marks.into() };
+        Self { marks, reversals: reversals::all(state).into(), ..self.clone() }
     }
 }
 
@@ -85,6 +93,12 @@ impl Snapshot {
     pub fn is_excluded(&self, key: PartitionKey, replica: Replica) -> bool {
         self.is_lost(replica)
             || self.awaited_recovery(key).is_some_and(|recovery| replica.peer < recovery.peer)
+    }
+
+    /// Returns whether a partition's assignment keeps a replica that an earlier one with the same peer ids removed.
+    #[must_use]
+    pub fn is_reversed(&self, key: PartitionKey, view: &PartitionView) -> bool {
+        self.balancer.membership.reversals.get(&key) == Some(&reversals::level_of(&view.replicas))
     }
 
     /// Returns whether a recovery may have lost the state that a share group's coordinator has once created.
@@ -200,9 +214,14 @@ impl Snapshot {
         // A leader removes a lost voter at once, which needs a second vote, and any other when the new ones have their votes.
         // A replica that is renewed in its own directory has voted for its removal.
         let is_removed_at_once = |one: Replica| is_gone(one) && (up_count > 1 || !self.is_lost(one));
+        // A move that is cancelled after its new replicas got their votes may have removed all the old ones.
+        let is_cancelled_late =
+            view.adding.iter().any(|one| is_promoted(&one) && view.removing.contains(one))
+                && view.base.iter().any(|one| is_replaced(*one, &view.replicas) && !self.is_lost(*one));
         let may_be_removed = |replica: &&Replica| {
             let is_leaving = view.removing.contains(replica) || !view.replicas.contains(replica);
-            is_leaving && !is_up(replica) && (is_target_promoted || is_removed_at_once(**replica))
+            let may_have_left = is_target_promoted || is_cancelled_late && !is_promoted(replica);
+            is_leaving && !is_up(replica) && (may_have_left || is_removed_at_once(**replica))
         };
         2 * up_count <= voters().filter(|replica| !may_be_removed(replica)).count()
     }

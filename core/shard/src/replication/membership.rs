@@ -23,6 +23,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::membership;
 use chronik_core_metadata::requests::ReassignmentReport;
@@ -123,6 +124,8 @@ pub struct Membership {
     /// When the last request about each Raft group was sent to the controller.
     reported_ms: BTreeMap<RaftGroupId, u64>,
     barriers: BTreeMap<RaftGroupId, Barrier>,
+    /// The replicas for which this leader has requested new peer ids. Such a request may arrive at any time.
+    renewals: BTreeMap<RaftGroupId, BTreeSet<PeerId>>,
     is_timer_set: bool,
     /// The request to send to the controller next.
     request: Option<TimedRequest>,
@@ -138,6 +141,7 @@ impl Replication {
             self.membership.groups.remove(&group);
             self.membership.reported_ms.remove(&group);
             self.membership.barriers.remove(&group);
+            self.membership.renewals.remove(&group);
             context.retained_replica_checks.forget(group);
             context.leaving_replica_checks.forget(group);
             return;
@@ -377,13 +381,19 @@ impl Replication {
             Step::Reached if !is_reassigning => {}
             // Keep the voter: it was added by a newer assignment that this leader does not know yet.
             Step::Change(MemberChange::Remove(_)) if !is_reassigning && removes_voter => {}
+            Step::Change(MemberChange::AddLearner(peer))
+                if self.membership.renewals.get(&group).is_some_and(|all| all.contains(&peer))
+                    && !InternalBug::DroppedReplicaAdded.is_planted() =>
+            {
+                self.request_replica_replacement(context, group, peer)
+            }
             // The assignment lists a replica that is not in the Raft group. Either its removal was cancelled
             // too late, or this leader has not yet learned that the removal is permanent. The controller
             // decides which. In the first case the replica restarts under a new peer id, through an ordinary
             // reassignment.
             Step::Change(MemberChange::AddLearner(peer))
                 if !is_reassigning
-                    || !has_lost_base_index(context, group) && self.may_be_dropped(context, group, peer) =>
+                    || !has_lost_base_index(context, group) && may_be_dropped(context, group, peer) =>
             {
                 // Only one is replaced, and the others keep their ids and logs. Clients would be told that there is no
                 // majority if one were down while another was being replaced.
@@ -411,22 +421,6 @@ impl Replication {
             Step::Reached if !self.confirm_leadership(context, group) => round.made_progress = true,
             Step::Reached => self.report_target_reached(context, group, target),
         }
-    }
-
-    /// Returns whether a request that drops a replica from the assignment may still be on its way to the controller, or have
-    /// been applied there. If the replica joined under the same id, the Raft group would depend on a copy that its node deletes.
-    /// A new id changes the list of replicas, so that the controller ignores all earlier reports (core/docs/safety.md, rule 9).
-    fn may_be_dropped(&self, context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
-        let Some(view) = context.partition_view(group) else { return false };
-        // This leader may have sent a request for these replicas, whichever of them were the target then.
-        let may_have_reported = self.membership.barriers.get(&group).is_some_and(|barrier| {
-            view.replicas.iter().all(|replica| barrier.assignment.0.contains(replica))
-        });
-        // An earlier leader may have sent one, if the replica has left the Raft group and none has been given a new id since.
-        let has_left = view.adding.iter().all(|replica| replica.peer != peer);
-        let target = view.target();
-        let has_new_id = view.removing.iter().any(|replica| membership::is_replaced(*replica, &target));
-        (may_have_reported || has_left && !has_new_id) && !InternalBug::DroppedReplicaAdded.is_planted()
     }
 
     /// Returns whether an entry has been committed that this leader proposed after it saw the present assignment. If not,
@@ -476,6 +470,7 @@ impl Replication {
             return;
         };
         if self.try_acquire_report_permit(context, group) {
+            self.membership.renewals.entry(group).or_default().insert(peer);
             let (topic, partition, replica) = (name.topic_id, name.index, Replica { node, peer });
             let request = ControllerRequest::RenewReplica { topic, partition, replica };
             self.membership.request = Some((request, PEER_ID_REQUEST_TIMEOUT_MS));
@@ -520,6 +515,23 @@ impl Replication {
 fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     context.driver.is_caught_up(group, peer)
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
+}
+
+/// Returns whether a request that drops a replica from the assignment may still be on its way to the controller, or have been
+/// applied there. If the replica joined under the same id, the Raft group would depend on a copy that its node deletes. A new id
+/// changes the list of replicas, so that the controller ignores all earlier reports (core/docs/safety.md, rule 9).
+fn may_be_dropped(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
+    let (Some(view), Some(partition)) = (context.partition_view(group), context.partitions.get(&group))
+    else {
+        return false;
+    };
+    let key = PartitionKey(partition.name.topic_id, partition.name.index);
+    // An earlier leader may have removed it to refill it, and requested its new id.
+    let has_left = view.adding.iter().all(|replica| replica.peer != peer);
+    let target = view.target();
+    let has_new_id = view.removing.iter().any(|replica| membership::is_replaced(*replica, &target));
+    (context.snapshot.is_reversed(key, view) || has_left && !has_new_id)
+        && !InternalBug::DroppedReplicaAdded.is_planted()
 }
 
 /// Returns a replica of `target` that has left the Raft group, and whose node is unreachable or fenced.

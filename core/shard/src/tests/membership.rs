@@ -225,10 +225,10 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
 }
 
 /// The leader's report of a finished or cancelled move is held up, and the replica that it drops is assigned again. The report
-/// would match once more after a further change.
+/// would match once more after a further change, even if the leader has restarted.
 #[test]
 fn a_replica_that_a_late_report_drops_joins_only_under_a_new_id() {
-    for is_move_finished in [true, false] {
+    for (is_move_finished, restarts) in [(true, false), (false, false), (true, true), (false, true)] {
         let mut cluster = Cluster::new();
         let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
         let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
@@ -256,6 +256,11 @@ fn a_replica_that_a_late_report_drops_joins_only_under_a_new_id() {
         let old = partition_view(&cluster).replica_on(NodeId(dropped)).expect("the report has not arrived");
 
         drop_reports(&mut cluster, false);
+        if restarts {
+            cluster.kill(kept, true);
+            cluster.restart(kept);
+            assert_eq!(cluster.wait_for_leader(group), kept);
+        }
         reassign(&mut cluster, &[dropped]);
         cluster.wait_until("the replica leads", |cluster| {
             let members = cluster[kept].shard.context.driver.progress(group);

@@ -282,6 +282,25 @@ fn a_report_for_an_earlier_assignment_does_not_complete_the_current_one() {
 }
 
 #[test]
+fn a_reversed_assignment_is_marked_until_it_is_complete() {
+    let mut fixture = new_fixture();
+    let id = fixture.state.topic("t").unwrap().id;
+    let mark = format!("reversal.{id}.0");
+    for (nodes, level) in [(&[1, 2, 4][..], 0), (&[1, 2], 0), (&[1, 2, 4], 4)] {
+        assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(nodes))), (0, None));
+        assert_eq!(fixture.state.feature_level(&mark), level, "{nodes:?}");
+    }
+    let deletion = fixture.state.reversal_commands(&Command::DeleteTopic { id });
+    assert_eq!(deletion, [Command::SetFeature { name: mark.clone(), level: 0 }]);
+
+    let replicas = fixture.state.topic("t").unwrap().partitions[0].target();
+    let report = ReassignmentReport { replicas, index: chronik_wal_format::types::RaftIndex(9), going: None };
+    let plan = fixture.controller.plan_reassignment_completion(&id, 0, &report);
+    fixture.commit(plan);
+    assert_eq!(fixture.state.feature_level(&mark), 0);
+}
+
+#[test]
 fn the_last_voter_cannot_be_removed() {
     let mut fixture = ControllerFixture::with_brokers(1, &[]);
     assert_eq!(remove_voter(&mut fixture, 1, Uuid::nil()).0, 127);
