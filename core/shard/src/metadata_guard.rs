@@ -8,7 +8,8 @@
 //! A shard that has described a replica for a recovery is in the same doubt, and meanwhile ignores the nodes that were down.
 //! They could otherwise return, and commit records with it that the chosen copy lacks (rule 27).
 //!
-//! Retention and compaction begin only just after a metadata request, because their settings may have changed (rule 37).
+//! Retention and compaction begin only just after a metadata request, because their settings may have changed (rule 37). A
+//! leader also waits for one before it adds its first replica (rule 9).
 //!
 //! Invariant: only a metadata request that began after the latest pause ends the doubt. As after a restart, that needs an
 //! active controller. Without one, the shard transfers its leaderships.
@@ -37,6 +38,10 @@ pub(crate) struct MetadataGuard {
     may_have_missed_recovery: bool,
     /// The number of the metadata request in flight, and when it began.
     request: Option<(u64, u64)>,
+    /// The number of the last metadata request that has succeeded.
+    confirmed_number: u64,
+    /// Whether a leader waits for a metadata request before it adds a replica.
+    needs_assignments: bool,
     settings_valid_until_ms: u64,
     /// Whether records are to be deleted, and the settings expire soon or have expired.
     needs_settings: bool,
@@ -51,6 +56,18 @@ impl MetadataGuard {
     #[inline]
     pub(crate) fn is_metadata_stale(&self) -> bool {
         self.is_metadata_stale
+    }
+
+    /// Returns whether a metadata request has succeeded that began after `number` was allocated. If not, the caller must try
+    /// again after [`Shard::refresh_outdated_metadata`].
+    pub(crate) fn try_confirm_after(&mut self, number: u64) -> bool {
+        self.needs_assignments |= self.confirmed_number < number;
+        self.confirmed_number > number
+    }
+
+    /// Returns whether a leader waits for the metadata.
+    pub(crate) fn needs_assignments(&self) -> bool {
+        self.needs_assignments
     }
 
     /// Stops changes to the store until a metadata request that begins after this call has succeeded.
@@ -152,7 +169,9 @@ impl Shard {
     /// Requests the current metadata if it is needed, and no request is in flight.
     pub(crate) fn refresh_outdated_metadata(&mut self) {
         let context = &mut self.context;
+        let needs_assignments = std::mem::take(&mut context.metadata_guard.needs_assignments);
         let is_needed = std::mem::take(&mut context.metadata_guard.needs_settings)
+            || needs_assignments
             || context.metadata_guard.may_have_missed_recovery;
         if is_needed && context.metadata_guard.request.is_none() {
             let number = context.allocate_number();
@@ -169,11 +188,13 @@ impl Shard {
         if is_current {
             (guard.may_have_missed_recovery, guard.is_metadata_stale) = (false, false);
             guard.ignored_replicas.clear();
+            guard.confirmed_number = wait.number;
             (guard.settings_valid_until_ms, guard.has_warned) = (began_ms + SETTINGS_VALID_MS, false);
         } else if !guard.may_have_missed_recovery && !std::mem::replace(&mut guard.has_warned, true) {
             tracing::warn!(
                 shard = wait.shard.0,
-                "retention, compaction and producer expiry wait until the active controller has confirmed their settings"
+                "retention, compaction and producer expiry wait until the active controller has confirmed their settings, and so do \
+                 replica moves"
             );
         }
         if guard.is_metadata_stale {

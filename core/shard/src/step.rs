@@ -219,6 +219,9 @@ impl Shard {
                     {
                         self.send_to_controller(request, timeout_ms);
                     }
+                    if self.context.metadata_guard.needs_assignments() {
+                        self.refresh_outdated_metadata();
+                    }
                 }
                 Timer::CatchUp => self.replication.start_queued_catch_ups(&mut self.context),
                 Timer::InSync => self.replication.run_isr_checks(&mut self.context),

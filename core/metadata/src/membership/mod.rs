@@ -2,7 +2,7 @@
 //!
 //! - `marks.rs`: what the metadata stores
 //! - `reports.rs`: what replicas tell the controller and each other
-//! - `reversals.rs`: the assignments that a late report could complete
+//! - `reversals.rs`: the new replicas that a late report could drop
 //! - `selection.rs`: the copy from which a partition continues
 //!
 //! Invariant (core/docs/safety.md, rule 8): peer ids only increase, so the first id that was free when a data directory
@@ -37,7 +37,7 @@ pub const BLIND_TERM_INCREASE: u64 = 100_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipView {
     marks: Arc<Marks>,
-    reversals: Arc<reversals::Reversals>,
+    reversals: Arc<BTreeSet<PeerId>>,
     /// The nodes that this one has fenced because it is cut off from them, although other nodes reach them.
     pub(crate) reached_by_others: Arc<BTreeSet<NodeId>>,
     /// The last known leaders that have said that they no longer lead.
@@ -47,8 +47,8 @@ pub(crate) struct MembershipView {
 impl MembershipView {
     pub(crate) fn update(&mut self, feature: &str, level: i16) {
         match reversals::parse(feature) {
-            Some(key) if level == 0 => _ = Arc::make_mut(&mut self.reversals).remove(&key),
-            Some(key) => _ = Arc::make_mut(&mut self.reversals).insert(key, level),
+            Some(peer) if level == 0 => _ = Arc::make_mut(&mut self.reversals).remove(&peer),
+            Some(peer) => _ = Arc::make_mut(&mut self.reversals).insert(peer),
             None => Arc::make_mut(&mut self.marks).update(feature, level),
         }
     }
@@ -95,10 +95,10 @@ impl Snapshot {
             || self.awaited_recovery(key).is_some_and(|recovery| replica.peer < recovery.peer)
     }
 
-    /// Returns whether a partition's assignment keeps a replica that an earlier one with the same peer ids removed.
+    /// Returns whether the addition of a replica was cancelled, and the replica was then assigned again.
     #[must_use]
-    pub fn is_reversed(&self, key: PartitionKey, view: &PartitionView) -> bool {
-        self.balancer.membership.reversals.get(&key) == Some(&reversals::level_of(&view.replicas))
+    pub fn was_cancelled(&self, peer: PeerId) -> bool {
+        self.balancer.membership.reversals.contains(&peer)
     }
 
     /// Returns whether a recovery may have lost the state that a share group's coordinator has once created.

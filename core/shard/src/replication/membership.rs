@@ -23,9 +23,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
-use chronik_core_metadata::membership;
 use chronik_core_metadata::requests::ReassignmentReport;
 use chronik_core_metadata::snapshot::PartitionView;
 use chronik_net_codec::peer_protocol::REPLICA_VERIFICATION_FROM;
@@ -38,6 +36,7 @@ use chronik_wal::planted::{Bug, InternalBug, is_planted};
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::Replication;
+use super::late_requests::LateRequests;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::controller::ControllerRequest;
@@ -124,8 +123,7 @@ pub struct Membership {
     /// When the last request about each Raft group was sent to the controller.
     reported_ms: BTreeMap<RaftGroupId, u64>,
     barriers: BTreeMap<RaftGroupId, Barrier>,
-    /// The replicas for which this leader has requested new peer ids. Such a request may arrive at any time.
-    renewals: BTreeMap<RaftGroupId, BTreeSet<PeerId>>,
+    late_requests: LateRequests,
     is_timer_set: bool,
     /// The request to send to the controller next.
     request: Option<TimedRequest>,
@@ -141,7 +139,7 @@ impl Replication {
             self.membership.groups.remove(&group);
             self.membership.reported_ms.remove(&group);
             self.membership.barriers.remove(&group);
-            self.membership.renewals.remove(&group);
+            self.membership.late_requests.forget(group);
             context.retained_replica_checks.forget(group);
             context.leaving_replica_checks.forget(group);
             return;
@@ -381,27 +379,25 @@ impl Replication {
             Step::Reached if !is_reassigning => {}
             // Keep the voter: it was added by a newer assignment that this leader does not know yet.
             Step::Change(MemberChange::Remove(_)) if !is_reassigning && removes_voter => {}
-            Step::Change(MemberChange::AddLearner(peer))
-                if self.membership.renewals.get(&group).is_some_and(|all| all.contains(&peer))
-                    && !InternalBug::DroppedReplicaAdded.is_planted() =>
+            Step::Change(MemberChange::AddLearner(_))
+                if is_reassigning && has_lost_base_index(context, group) =>
             {
-                self.request_replica_replacement(context, group, peer)
-            }
-            // The assignment lists a replica that is not in the Raft group. Either its removal was cancelled
-            // too late, or this leader has not yet learned that the removal is permanent. The controller
-            // decides which. In the first case the replica restarts under a new peer id, through an ordinary
-            // reassignment.
-            Step::Change(MemberChange::AddLearner(peer))
-                if !is_reassigning
-                    || !has_lost_base_index(context, group) && may_be_dropped(context, group, peer) =>
-            {
-                // Only one is replaced, and the others keep their ids and logs. Clients would be told that there is no
-                // majority if one were down while another was being replaced.
-                let peer = unreachable_former_member(context, group, target).unwrap_or(peer);
-                self.request_replica_replacement(context, group, peer)
-            }
-            Step::Change(MemberChange::AddLearner(_)) if has_lost_base_index(context, group) => {
                 self.report_lower_base_index(context, group, own[0])
+            }
+            Step::Change(MemberChange::AddLearner(peer))
+                if self.membership.late_requests.may_drop(context, group, peer) =>
+            {
+                let peer = self
+                    .membership
+                    .late_requests
+                    .unreachable_former_member(context, group, target)
+                    .unwrap_or(peer);
+                self.request_replica_replacement(context, group, peer)
+            }
+            Step::Change(MemberChange::AddLearner(_))
+                if !self.membership.late_requests.confirm_assignment(context, group) =>
+            {
+                round.made_progress = true
             }
             // A membership change for an earlier assignment is still pending. Wait for it, because it may add
             // a member that must then be removed.
@@ -470,7 +466,7 @@ impl Replication {
             return;
         };
         if self.try_acquire_report_permit(context, group) {
-            self.membership.renewals.entry(group).or_default().insert(peer);
+            self.membership.late_requests.record(group, [peer]);
             let (topic, partition, replica) = (name.topic_id, name.index, Replica { node, peer });
             let request = ControllerRequest::RenewReplica { topic, partition, replica };
             self.membership.request = Some((request, PEER_ID_REQUEST_TIMEOUT_MS));
@@ -479,6 +475,7 @@ impl Replication {
 
     fn report_target_reached(&mut self, context: &mut ShardContext, group: RaftGroupId, target: &[Replica]) {
         let removing = context.partition_view(group).map(|view| view.removing.to_vec());
+        self.membership.late_requests.record(group, removing.iter().flatten().map(|replica| replica.peer));
         self.report_members(context, group, target, removing);
     }
 
@@ -515,37 +512,6 @@ impl Replication {
 fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     context.driver.is_caught_up(group, peer)
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
-}
-
-/// Returns whether a request that drops a replica from the assignment may still be on its way to the controller, or have been
-/// applied there. If the replica joined under the same id, the Raft group would depend on a copy that its node deletes. A new id
-/// changes the list of replicas, so that the controller ignores all earlier reports (core/docs/safety.md, rule 9).
-fn may_be_dropped(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
-    let (Some(view), Some(partition)) = (context.partition_view(group), context.partitions.get(&group))
-    else {
-        return false;
-    };
-    let key = PartitionKey(partition.name.topic_id, partition.name.index);
-    // An earlier leader may have removed it to refill it, and requested its new id.
-    let has_left = view.adding.iter().all(|replica| replica.peer != peer);
-    let target = view.target();
-    let has_new_id = view.removing.iter().any(|replica| membership::is_replaced(*replica, &target));
-    (context.snapshot.is_reversed(key, view) || has_left && !has_new_id)
-        && !InternalBug::DroppedReplicaAdded.is_planted()
-}
-
-/// Returns a replica of `target` that has left the Raft group, and whose node is unreachable or fenced.
-fn unreachable_former_member(
-    context: &ShardContext,
-    group: RaftGroupId,
-    target: &[Replica],
-) -> Option<PeerId> {
-    let members = context.driver.progress(group);
-    let has_left = |peer: &PeerId| members.iter().all(|member| member.peer != *peer);
-    let is_unreachable = |peer: &PeerId| {
-        context.reachable_node(group, *peer).is_none_or(|node| context.snapshot.fenced.contains(&node))
-    };
-    target.iter().map(|replica| replica.peer).filter(has_left).find(is_unreachable)
 }
 
 /// Returns whether `log repair` has cut the only replica's log before the index up to which new replicas skip configuration

@@ -272,6 +272,24 @@ fn a_replica_that_a_late_report_drops_joins_only_under_a_new_id() {
     }
 }
 
+/// An earlier leader may have reported the cancellation of a move that this one still sees.
+#[test]
+fn a_leader_adds_no_replica_until_the_controller_has_confirmed_its_metadata() {
+    let mut cluster = Cluster::new();
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let [source, destination] = cluster.other_running_nodes(controller)[..] else { panic!("three nodes") };
+    reassign(&mut cluster, &[source]);
+    produce_until_reassigned(&mut cluster, group, &[source]);
+    reassign(&mut cluster, &[destination]);
+    cluster.drop_filter = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Ask { .. })));
+    cluster.advance(1_000);
+    let members = cluster[source].shard.context.driver.configuration(group).expect("the Raft group exists");
+    assert_eq!((members.voters.len(), members.learners.len()), (1, 0));
+    cluster.drop_filter = None;
+    produce_until_reassigned(&mut cluster, group, &[destination]);
+}
+
 /// Both followers have left the Raft group when the shrink is cancelled, and one of them is down.
 #[test]
 fn late_cancel_of_a_shrink_does_not_hide_the_leader_while_a_node_is_down() {

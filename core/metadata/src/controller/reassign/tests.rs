@@ -282,11 +282,11 @@ fn a_report_for_an_earlier_assignment_does_not_complete_the_current_one() {
 }
 
 #[test]
-fn a_reversed_assignment_is_marked_until_it_is_complete() {
+fn a_cancelled_replica_that_is_assigned_again_is_marked_until_the_move_is_complete() {
     let mut fixture = new_fixture();
     let id = fixture.state.topic("t").unwrap().id;
-    let mark = format!("reversal.{id}.0");
-    for (nodes, level) in [(&[1, 2, 4][..], 0), (&[1, 2], 0), (&[1, 2, 4], 4)] {
+    let mark = format!("reversal.{id}.0.{}", fixture.state.next_ids().1);
+    for (nodes, level) in [(&[1, 2, 4][..], 0), (&[1, 2], 0), (&[1, 2, 4], 1), (&[1, 4, 5], 1)] {
         assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(nodes))), (0, None));
         assert_eq!(fixture.state.feature_level(&mark), level, "{nodes:?}");
     }
