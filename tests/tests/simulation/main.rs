@@ -26,13 +26,18 @@ const SINGLE_NODE_STEPS: u64 = 400_000;
 /// Simulated steps for the fresh seeds of clusters.
 const CLUSTER_STEPS: u64 = 800_000;
 
+/// Prints the server logs that `RUST_LOG` selects.
+fn enable_logs() {
+    let _ = tracing_subscriber::fmt()
+        .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
+        .try_init();
+}
+
 /// Runs the requested seed or fresh seeds, and prints statistics.
 #[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
 fn run_fresh_seeds(steps_max: u64, plan: impl Fn(u64) -> RunPlan) {
     if let Some(seed) = env_number("CHRONIK_SEED") {
-        let _ = tracing_subscriber::fmt()
-            .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
-            .try_init();
+        enable_logs();
         let report = run(&plan(seed)).unwrap_or_else(|reason| panic!("{reason}"));
         eprintln!("{report:?}");
         return;

@@ -135,7 +135,7 @@ fn planted_bugs_of_direct_writes_are_found() {
         (Bug::PlacedUnchecked, 737),
         (Bug::PlacedNotSynced, 1),
         (Bug::PlacedCutOff, 1),
-        (Bug::PlacedLeftBehind, 215),
+        (Bug::PlacedLeftBehind, 218),
     ];
     let find = |(bug, first): (Bug, u64)| {
         assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
@@ -158,8 +158,8 @@ fn a_planted_bug_of_the_segment_pool_is_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_clusters_are_found() {
     let bugs = [
-        (PlantedBug::WipedNodeKeepsIdentity, 4_001),
-        (PlantedBug::DurableBeforeWrite, 207),
+        (PlantedBug::WipedNodeKeepsIdentity, 4_002),
+        (PlantedBug::DurableBeforeWrite, 222),
         (PlantedBug::InBroker(Bug::HardStateDropped), 2),
         (PlantedBug::InBroker(Bug::TruncationSkipped), 3),
         (PlantedBug::InBroker(Bug::ProducersForgotten), 0),
@@ -181,7 +181,7 @@ fn planted_bugs_of_clusters_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_tombstone_that_is_removed_early_is_found() {
-    assert_planted_bug_is_detected(PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 11, |seed| RunPlan {
+    assert_planted_bug_is_detected(PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 218, |seed| RunPlan {
         operations: 400,
         has_compaction: true,
         has_disk_wipes: false,
@@ -268,7 +268,7 @@ fn planted_bugs_of_write_caching_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_authorization_are_found() {
-    let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 132)];
+    let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 148)];
     let find = |(bug, first): (Bug, u64)| {
         let plan =
             |seed| RunPlan { has_disk_wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
@@ -396,7 +396,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_dead_letter_topics_are_found() {
-    for (bug, first) in [(Bug::DeadLetterEarly, 92), (Bug::DeadLetterNotRepeated, 16)] {
+    for (bug, first) in [(Bug::DeadLetterEarly, 95), (Bug::DeadLetterNotRepeated, 16)] {
         assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             groups: true,
             dead_letters: true,
@@ -447,21 +447,21 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 467),
-        (InternalBug::CancelledCopyCounts, 251),
-        (InternalBug::EarlyTakeover, 3),
-        (InternalBug::LogStartsNotCompared, 16),
+        (InternalBug::PeerIdInherited, 29),
+        (InternalBug::CancelledCopyCounts, 20),
+        (InternalBug::EarlyTakeover, 4),
+        (InternalBug::LogStartsNotCompared, 17),
         (InternalBug::ReturnedNodeAccepted, 556_887),
         (InternalBug::DroppedReplicaAdded, 610_238),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
     let bug = PlantedBug::Internal(InternalBug::PauseIgnored);
-    assert_planted_bug_is_detected(bug, 4, RunPlan::mistaken_for_dead);
+    assert_planted_bug_is_detected(bug, 26, RunPlan::mistaken_for_dead);
     let bug = PlantedBug::Internal(InternalBug::OutdatedSettingsApplied);
     assert_planted_bug_is_detected(bug, 1, RunPlan::lifted_retention);
     let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);
-    assert_planted_bug_is_detected(bug, 39, RunPlan::late_cancels);
+    assert_planted_bug_is_detected(bug, 4, RunPlan::late_cancels);
 }
 
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does. To look for a new first
@@ -470,7 +470,10 @@ fn planted_bugs_of_large_clusters_are_found() {
 fn assert_planted_bug_is_detected(planted_bug: PlantedBug, first: u64, plan: impl Fn(u64) -> RunPlan) {
     let first = match std::env::var("CHRONIK_TEST_BUG") {
         Ok(name) if !format!("{planted_bug:?}").contains(&name) => return,
-        Ok(_) => env_number("CHRONIK_FIRST").unwrap_or(first),
+        Ok(_) => {
+            super::enable_logs();
+            env_number("CHRONIK_FIRST").unwrap_or(first)
+        }
         Err(_) => first,
     };
     let seeds = env_number("CHRONIK_SEEDS").unwrap_or(SEEDS_PER_BUG);

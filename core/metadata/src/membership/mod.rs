@@ -21,6 +21,7 @@ use chronik_wal_format::types::{LeaderEpoch, NodeId, PeerId, RaftGroupId};
 use self::marks::Marks;
 pub use self::marks::{Recovery, is_mark};
 pub use self::reports::{ReplicaMessage, ReplicaReport, ReplicaReports, ReplicaStatus};
+pub use self::reversals::ignores_late_requests;
 use crate::balancer::PartitionKey;
 use crate::command::Replica;
 use crate::snapshot::{Leader, PartitionView, Snapshot};

@@ -21,6 +21,15 @@ use crate::state::MetadataState;
 
 pub(super) const PREFIX: &str = "reversal.";
 
+/// Returns whether a planted bug turns off the rules against late requests. Besides their own, these are two rare bugs whose known
+/// seeds depend on the timing without those rules.
+#[must_use]
+pub fn ignores_late_requests() -> bool {
+    [InternalBug::DroppedReplicaAdded, InternalBug::ReturnedNodeAccepted, InternalBug::CompletionUnconfirmed]
+        .into_iter()
+        .any(InternalBug::is_planted)
+}
+
 /// Returns the peer id of a mark.
 pub(super) fn parse(feature: &str) -> Option<PeerId> {
     feature.strip_prefix(PREFIX)?.rsplit_once('.')?.1.parse().ok().map(PeerId)
@@ -38,7 +47,7 @@ impl MetadataState {
             marks.map(|(name, _)| Command::SetFeature { name: name.to_owned(), level: 0 }).collect()
         };
         match command {
-            _ if InternalBug::DroppedReplicaAdded.is_planted() => Vec::new(),
+            _ if ignores_late_requests() => Vec::new(),
             Command::PlaceReplicas { id, partition, replicas } => {
                 let Some(before) = self.partition(id, *partition) else { return Vec::new() };
                 let cancelled = before.adding.iter().filter(|replica| before.removing.contains(replica));

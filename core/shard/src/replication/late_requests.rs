@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::command::Replica;
-use chronik_wal::planted::InternalBug;
+use chronik_core_metadata::membership::ignores_late_requests;
 use chronik_wal::types::{PeerId, RaftGroupId};
 
 use crate::context::ShardContext;
@@ -38,7 +38,7 @@ impl LateRequests {
     /// Returns whether a request of this or an earlier leader may drop a replica that is not in the Raft group.
     pub(super) fn may_drop(&self, context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
         let Some(view) = context.partition_view(group) else { return false };
-        if InternalBug::DroppedReplicaAdded.is_planted() {
+        if ignores_late_requests() {
             return !view.is_reassigning();
         }
         let has_left = view.adding.iter().all(|replica| replica.peer != peer);
@@ -68,7 +68,7 @@ impl LateRequests {
     /// Returns whether the assignment is at least as new as any for which an earlier leader has sent a request. If not, has the
     /// metadata requested.
     pub(super) fn confirm_assignment(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
-        if InternalBug::DroppedReplicaAdded.is_planted() {
+        if ignores_late_requests() {
             return true;
         }
         let number = *self.elected_before.entry(group).or_insert_with(|| context.allocate_number());

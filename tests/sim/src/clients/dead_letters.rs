@@ -52,7 +52,7 @@ impl World {
             for (offset, record) in &self.share_consumers.partitions[partition].records {
                 let reason =
                     match self.share_consumers.dead_letters.min_delivery_counts.get(&(partition, *offset)) {
-                        None if !record.may_be_accepted => "is missing from",
+                        None if !record.may_be_accepted && !record.may_skip_dead_letter => "is missing from",
                         Some(count) if !record.may_be_rejected && *count < self.delivery_count_limit() => {
                             "has no cause to be in"
                         }

@@ -101,6 +101,8 @@ pub(crate) struct Record {
     unknown_fetches_before: usize,
     pub(crate) may_be_accepted: bool,
     pub(crate) may_be_rejected: bool,
+    /// Whether it was rejected on a leader that had not yet learned of the dead-letter topic.
+    pub(crate) may_skip_dead_letter: bool,
     accepted_us: Option<u64>,
 }
 
@@ -244,6 +246,8 @@ impl World {
         else {
             return;
         };
+        let snapshot = self.nodes[target.node].snapshot.as_ref();
+        let lacks_configs = snapshot.is_some_and(|snapshot| !snapshot.groups.configs.contains_key(TOPIC));
         let partition = &mut self.share_consumers.partitions[member % USED_PARTITIONS];
         let (mut acknowledged, mut accepted) = (Vec::new(), Vec::new());
         for offset in acquired_offsets {
@@ -258,6 +262,7 @@ impl World {
             let record = partition.records.entry(offset).or_default();
             record.may_be_accepted |= kind == ACCEPT;
             record.may_be_rejected |= kind == REJECT;
+            record.may_skip_dead_letter |= kind == REJECT && lacks_configs;
             acknowledged.push(Acknowledgement {
                 first_offset: offset,
                 last_offset: offset,
