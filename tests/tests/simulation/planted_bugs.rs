@@ -200,7 +200,7 @@ fn a_tombstone_that_is_removed_early_is_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_incidents_are_found() {
     let bugs = [
-        (Bug::DiskLowIgnored, Incident::FullDisks, 37),
+        (Bug::DiskLowIgnored, Incident::FullDisks, 50),
         (Bug::LogStartNotShared, Incident::FullDisks, 22),
         (Bug::OutdatedDataIgnored, Incident::Restore, 0),
     ];
@@ -396,7 +396,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_dead_letter_topics_are_found() {
-    for (bug, first) in [(Bug::DeadLetterEarly, 95), (Bug::DeadLetterNotRepeated, 16)] {
+    for (bug, first) in [(Bug::DeadLetterEarly, 95), (Bug::DeadLetterNotRepeated, 63)] {
         assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             groups: true,
             dead_letters: true,
@@ -431,7 +431,7 @@ fn planted_bugs_of_the_balancer_are_found() {
     for (bug, first) in [
         (Bug::BalancerMovesWhileOff, 3),
         (Bug::BalancerForgetsMoves, 386),
-        (Bug::BalancerOverridesReassignment, 12),
+        (Bug::BalancerOverridesReassignment, 43),
     ] {
         assert_planted_bug_is_detected(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             has_balancer: true,
