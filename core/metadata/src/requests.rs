@@ -30,7 +30,7 @@ use super::state::Broker;
 /// reached, in which all members are voters, and identifies the replica assignment that the leader followed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReassignmentReport {
-    /// The members.
+    /// The members. Empty if the leader only announces that it will refill the new replicas in `going`.
     pub replicas: Vec<Replica>,
     /// Index of the Raft entry that established this membership.
     #[serde(default)]

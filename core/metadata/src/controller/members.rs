@@ -22,7 +22,7 @@ const REPLICATION_INCREASES_MAX: usize = 10;
 
 impl Controller {
     /// Completes a partition's reassignment after its leader has reached this Raft membership, or starts it again after a
-    /// repair. Ignored if the assignment has changed since.
+    /// repair, or marks the new replicas that the leader will refill. Ignored if the assignment has changed since.
     pub fn plan_reassignment_completion(
         &mut self,
         topic: &Uuid,
@@ -46,6 +46,8 @@ impl Controller {
             let completion = Command::CompletePlacement { id, partition, replicas, index };
             let next_steps = self.recovery_steps_after(PartitionKey(id, partition), &completion);
             commands.extend([completion].into_iter().chain(next_steps));
+        } else if let ([], Some(refilled)) = (&*report.replicas, &report.going) {
+            commands = self.speculative.mark_reversals(topic, partition_index, refilled);
         } else if let Some(partition) = partition {
             commands =
                 self.restart_from_lower_index(PartitionKey(*topic, partition_index), partition, report);

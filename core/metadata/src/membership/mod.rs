@@ -2,7 +2,7 @@
 //!
 //! - `marks.rs`: what the metadata stores
 //! - `reports.rs`: what replicas tell the controller and each other
-//! - `reversals.rs`: the new replicas that a late report could drop
+//! - `reversals.rs`: the new replicas that a late request could drop
 //! - `selection.rs`: the copy from which a partition continues
 //!
 //! Invariant (core/docs/safety.md, rule 8): peer ids only increase, so the first id that was free when a data directory
@@ -21,7 +21,6 @@ use chronik_wal_format::types::{LeaderEpoch, NodeId, PeerId, RaftGroupId};
 use self::marks::Marks;
 pub use self::marks::{Recovery, is_mark};
 pub use self::reports::{ReplicaMessage, ReplicaReport, ReplicaReports, ReplicaStatus};
-pub use self::reversals::ignores_late_requests;
 use crate::balancer::PartitionKey;
 use crate::command::Replica;
 use crate::snapshot::{Leader, PartitionView, Snapshot};
@@ -96,9 +95,9 @@ impl Snapshot {
             || self.awaited_recovery(key).is_some_and(|recovery| replica.peer < recovery.peer)
     }
 
-    /// Returns whether the addition of a replica was cancelled, and the replica was then assigned again.
+    /// Returns whether a new replica was cancelled and then assigned again, or is to be refilled.
     #[must_use]
-    pub fn was_cancelled(&self, peer: PeerId) -> bool {
+    pub fn is_reversed(&self, peer: PeerId) -> bool {
         self.balancer.membership.reversals.contains(&peer)
     }
 

@@ -1,12 +1,14 @@
-//! The marks of new replicas that were cancelled and then assigned again. Pure.
+//! The marks of new replicas whose addition was reversed, although they are still assigned. Pure.
 //!
-//! A late report of the cancellation would match again after a further change, and drop such a replica. The mark tells every
-//! leader not to add it under its present id (core/docs/safety.md, rule 9). It is stored as a feature, which every version
-//! preserves:
+//! Such a replica was cancelled and then assigned again, or its leader removes it from the Raft group to refill it. A late report
+//! of the cancellation, or a late request for a new peer id, would drop it. The mark tells every leader not to add it under its
+//! present id (core/docs/safety.md, rule 9). It is stored as a feature, which every version preserves:
 //!
 //! ```text
 //! reversal.TOPIC_ID.PARTITION.PEER    level 1
 //! ```
+//!
+//! A snapshot keeps these marks apart from the others, because a change of those makes every shard visit all its partitions.
 //!
 //! Invariant: a mark stays until its partition's reassignment is complete. One that an older controller leaves behind is
 //! harmless, because that peer id is never added again.
@@ -15,20 +17,12 @@ use std::collections::BTreeSet;
 
 use chronik_wal_format::planted::InternalBug;
 use chronik_wal_format::types::PeerId;
+use uuid::Uuid;
 
-use crate::command::Command;
+use crate::command::{Command, Replica};
 use crate::state::MetadataState;
 
 pub(super) const PREFIX: &str = "reversal.";
-
-/// Returns whether a planted bug turns off the rules against late requests. Besides their own, these are two rare bugs whose known
-/// seeds depend on the timing without those rules.
-#[must_use]
-pub fn ignores_late_requests() -> bool {
-    [InternalBug::DroppedReplicaAdded, InternalBug::ReturnedNodeAccepted, InternalBug::CompletionUnconfirmed]
-        .into_iter()
-        .any(InternalBug::is_planted)
-}
 
 /// Returns the peer id of a mark.
 pub(super) fn parse(feature: &str) -> Option<PeerId> {
@@ -40,6 +34,15 @@ pub(super) fn all(state: &MetadataState) -> BTreeSet<PeerId> {
 }
 
 impl MetadataState {
+    /// Returns the commands that mark those of `replicas` that a partition is adding.
+    pub(crate) fn mark_reversals(&self, id: &Uuid, partition: i32, replicas: &[Replica]) -> Vec<Command> {
+        let adding = self.partition(id, partition).into_iter().flat_map(|one| &*one.adding);
+        let names = adding
+            .filter(|replica| replicas.contains(replica))
+            .map(|replica| format!("{PREFIX}{id}.{partition}.{}", replica.peer));
+        names.map(|name| Command::SetFeature { name, level: 1 }).collect()
+    }
+
     /// Returns the commands that set or clear marks because of `command`, which has not been applied yet.
     pub(crate) fn reversal_commands(&self, command: &Command) -> Vec<Command> {
         let clear = |prefix| {
@@ -47,14 +50,11 @@ impl MetadataState {
             marks.map(|(name, _)| Command::SetFeature { name: name.to_owned(), level: 0 }).collect()
         };
         match command {
-            _ if ignores_late_requests() => Vec::new(),
+            _ if InternalBug::DroppedReplicaAdded.is_planted() => Vec::new(),
             Command::PlaceReplicas { id, partition, replicas } => {
-                let Some(before) = self.partition(id, *partition) else { return Vec::new() };
-                let cancelled = before.adding.iter().filter(|replica| before.removing.contains(replica));
-                let names = cancelled
-                    .filter(|replica| replicas.contains(replica))
-                    .map(|replica| format!("{PREFIX}{id}.{partition}.{}", replica.peer));
-                names.map(|name| Command::SetFeature { name, level: 1 }).collect()
+                let removing = self.partition(id, *partition).into_iter().flat_map(|one| &*one.removing);
+                let reassigned = Vec::from_iter(removing.copied().filter(|one| replicas.contains(one)));
+                self.mark_reversals(id, *partition, &reassigned)
             }
             Command::CompletePlacement { id, partition, .. } => clear(format!("{PREFIX}{id}.{partition}.")),
             Command::DeleteTopic { id } => clear(format!("{PREFIX}{id}.")),

@@ -4,15 +4,27 @@
 //! A report of a finished move, or a request for a new peer id, may arrive after the operator has changed the target and changed
 //! it back. The Raft group would then depend on a copy that its node deletes.
 //!
-//! Invariant: a peer id that such a request names never joins the Raft group afterwards. Its replica gets a new id instead.
+//! Invariant: a peer id that such a request names never joins the Raft group afterwards. Its replica gets a new id instead. While
+//! a node runs version 0.1.0, cancelled replicas are not marked, and only the leader that sent the request knows of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::command::Replica;
-use chronik_core_metadata::membership::ignores_late_requests;
+use chronik_net_codec::peer_protocol::RECOVERY_FROM;
+use chronik_wal::planted::InternalBug;
 use chronik_wal::types::{PeerId, RaftGroupId};
 
 use crate::context::ShardContext;
+
+/// Returns whether the controller must mark a replica before it leaves the Raft group to be refilled. The next leader could not
+/// tell a new replica that has left from one that has yet to join.
+pub(super) fn needs_mark(context: &ShardContext, group: RaftGroupId, replica: Replica) -> bool {
+    let sets_marks = |controller| !context.has_protocol_version_below(controller, RECOVERY_FROM);
+    context.partition_view(group).is_some_and(|view| view.adding.contains(&replica))
+        && !context.snapshot.is_reversed(replica.peer)
+        && context.snapshot.controller.is_none_or(sets_marks)
+        && !InternalBug::DroppedReplicaAdded.is_planted()
+}
 
 /// What this shard knows about its Raft groups since it has been their leader.
 #[derive(Debug, Default)]
@@ -38,12 +50,12 @@ impl LateRequests {
     /// Returns whether a request of this or an earlier leader may drop a replica that is not in the Raft group.
     pub(super) fn may_drop(&self, context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
         let Some(view) = context.partition_view(group) else { return false };
-        if ignores_late_requests() {
+        if InternalBug::DroppedReplicaAdded.is_planted() {
             return !view.is_reassigning();
         }
         let has_left = view.adding.iter().all(|replica| replica.peer != peer);
         has_left
-            || context.snapshot.was_cancelled(peer)
+            || context.snapshot.is_reversed(peer)
             || self.dropped.get(&group).is_some_and(|peers| peers.contains(&peer))
     }
 
@@ -68,7 +80,7 @@ impl LateRequests {
     /// Returns whether the assignment is at least as new as any for which an earlier leader has sent a request. If not, has the
     /// metadata requested.
     pub(super) fn confirm_assignment(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
-        if ignores_late_requests() {
+        if InternalBug::DroppedReplicaAdded.is_planted() {
             return true;
         }
         let number = *self.elected_before.entry(group).or_insert_with(|| context.allocate_number());

@@ -36,7 +36,7 @@ use chronik_wal::planted::{Bug, InternalBug, is_planted};
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::Replication;
-use super::late_requests::LateRequests;
+use super::late_requests::{LateRequests, needs_mark};
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::controller::ControllerRequest;
@@ -321,6 +321,9 @@ impl Replication {
                 if peer != own[0].peer && context.reachable_node(group, peer).is_none());
             retained = &own;
             if gives_up_copy && !removes_unreachable_voter {
+                if needs_mark(context, group, *incomplete) {
+                    return self.report_members(context, group, &[], Some(vec![*incomplete]));
+                }
                 round.made_progress |= remove_incomplete_replica(context, group, incomplete.peer);
                 return;
             }
@@ -458,7 +461,8 @@ impl Replication {
     }
 
     fn request_replica_replacement(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
-        if !self.confirm_leadership(context, group) {
+        // A pending change may be adding this very replica.
+        if context.driver.is_changing_members(group) || !self.confirm_leadership(context, group) {
             return;
         }
         let Some(node) = context.node_of(group, peer) else { return };
@@ -485,7 +489,7 @@ impl Replication {
         self.report_members(context, group, &[own], adding);
     }
 
-    /// Reports the Raft group's members, and the assigned replicas that are not among them.
+    /// Sends a [`ReassignmentReport`], unless a request about the Raft group was sent recently.
     fn report_members(
         &mut self,
         context: &mut ShardContext,

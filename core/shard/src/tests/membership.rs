@@ -224,19 +224,23 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
     }
 }
 
+/// Returns a partition with one replica, its node and another one. Neither is the active controller.
+fn with_one_replica() -> (Cluster, RaftGroupId, [i32; 2]) {
+    let mut cluster = Cluster::new();
+    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let [source, destination] = cluster.other_running_nodes(controller)[..] else { panic!("three nodes") };
+    reassign(&mut cluster, &[source]);
+    produce_until_reassigned(&mut cluster, group, &[source]);
+    (cluster, group, [source, destination])
+}
+
 /// The leader's report of a finished or cancelled move is held up, and the replica that it drops is assigned again. The report
 /// would match once more after a further change, even if the leader has restarted.
 #[test]
 fn a_replica_that_a_late_report_drops_joins_only_under_a_new_id() {
     for (is_move_finished, restarts) in [(true, false), (false, false), (true, true), (false, true)] {
-        let mut cluster = Cluster::new();
-        let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
-        let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
-        let [source, destination] = cluster.other_running_nodes(controller)[..] else {
-            panic!("three nodes")
-        };
-        reassign(&mut cluster, &[source]);
-        produce_until_reassigned(&mut cluster, group, &[source]);
+        let (mut cluster, group, [source, destination]) = with_one_replica();
         let drop_reports = |cluster: &mut Cluster, drops_appends: bool| {
             cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
                 PeerMessage::Ask { body, .. } => String::from_utf8_lossy(body).contains("\"going\""),
@@ -272,15 +276,39 @@ fn a_replica_that_a_late_report_drops_joins_only_under_a_new_id() {
     }
 }
 
+/// The request for its new id is held up, and the leader restarts. As one of two voters, the replica would take the quorum with it.
+#[test]
+fn a_new_replica_that_has_left_to_be_refilled_joins_only_under_a_new_id() {
+    let (mut cluster, group, [source, destination]) = with_one_replica();
+    cluster.drop_filter = Some(Box::new(|_, _, message| {
+        let PeerMessage::Ask { body, .. } = message else { return false };
+        ["renew_replica", "\"replicas\":[{"].iter().any(|text| String::from_utf8_lossy(body).contains(text))
+    }));
+    let voter_count = |cluster: &Cluster| {
+        cluster[source].shard.context.driver.configuration(group).map_or(0, |members| members.voters.len())
+    };
+    reassign(&mut cluster, &[source, destination]);
+    cluster.wait_until("the replica is a voter", |cluster| voter_count(cluster) == 2);
+    let peer = partition_view(&cluster).replica_on(NodeId(destination)).unwrap().peer;
+    let (start, end) = (KafkaOffset(1), KafkaOffset(1));
+    let offsets = ReplicaMessage::Offsets { peer, start, end, is_request: false };
+    cluster[source].shard.on_replica_message(NodeId(destination), group, offsets);
+    cluster.wait_until("the replica has left", |cluster| voter_count(cluster) == 1);
+    cluster.advance(3_000);
+
+    cluster.kill(source, true);
+    cluster.restart(source);
+    cluster.advance(10_000);
+    assert_eq!(cluster.wait_for_leader(group), source);
+    assert!(cluster[source].shard.context.driver.progress(group).iter().all(|member| member.peer != peer));
+    cluster.drop_filter = None;
+    produce_until_reassigned(&mut cluster, group, &[source, destination]);
+}
+
 /// An earlier leader may have reported the cancellation of a move that this one still sees.
 #[test]
 fn a_leader_adds_no_replica_until_the_controller_has_confirmed_its_metadata() {
-    let mut cluster = Cluster::new();
-    let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
-    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
-    let [source, destination] = cluster.other_running_nodes(controller)[..] else { panic!("three nodes") };
-    reassign(&mut cluster, &[source]);
-    produce_until_reassigned(&mut cluster, group, &[source]);
+    let (mut cluster, group, [source, destination]) = with_one_replica();
     reassign(&mut cluster, &[destination]);
     cluster.drop_filter = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Ask { .. })));
     cluster.advance(1_000);

@@ -301,6 +301,29 @@ fn a_cancelled_replica_that_is_assigned_again_is_marked_until_the_move_is_comple
 }
 
 #[test]
+fn a_cancelled_replica_is_not_marked_during_a_rolling_upgrade() {
+    let mut fixture = new_fixture();
+    let mark = format!("reversal.{}.0.{}", fixture.state.topic("t").unwrap().id, fixture.state.next_ids().1);
+    fixture.controller.set_has_older_node(true);
+    for nodes in [&[1, 2, 4][..], &[1, 2], &[1, 2, 4]] {
+        assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(nodes))), (0, None));
+    }
+    assert_eq!(fixture.state.feature_level(&mark), 0);
+}
+
+#[test]
+fn an_announced_refill_marks_only_a_replica_that_is_being_added() {
+    let mut fixture = new_fixture();
+    let id = fixture.state.topic("t").unwrap().id;
+    let name = format!("reversal.{id}.0.{}", fixture.state.next_ids().1);
+    assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(&[1, 2, 4]))), (0, None));
+    let going = Some(fixture.state.topic("t").unwrap().partitions[0].replicas.to_vec());
+    let report = ReassignmentReport { replicas: Vec::new(), index: Default::default(), going };
+    let plan = fixture.controller.plan_reassignment_completion(&id, 0, &report);
+    assert_eq!(plan.commands, [Command::SetFeature { name, level: 1 }]);
+}
+
+#[test]
 fn the_last_voter_cannot_be_removed() {
     let mut fixture = ControllerFixture::with_brokers(1, &[]);
     assert_eq!(remove_voter(&mut fixture, 1, Uuid::nil()).0, 127);
