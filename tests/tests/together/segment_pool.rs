@@ -99,15 +99,25 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
         });
         id
     };
-    let sum = |cluster: &Cluster, name| {
-        (1..=3).map(|id| http::metric(&cluster.admin_address(id), name)).sum::<f64>()
-    };
-    create_replicated(&mut cluster.connect(1), "old", 1, &[]);
-    produce(&mut cluster.connect(leader(&cluster, "old")), "old", 0..DELETED_COUNT);
-    delete_and_wait(&mut cluster.connect(1), "old");
-    create_replicated(&mut cluster.connect(1), "new", 1, &[("write.caching", "true")]);
-    produce(&mut cluster.connect(leader(&cluster, "new")), "new", 0..40);
-    eventually("every node reuses a file", FORMATION_TIMEOUT, || sum(&cluster, REUSED_METRIC) == 3.0);
+    let reused = || [1, 2, 3].map(|id| http::metric(&cluster.admin_address(id), REUSED_METRIC));
+    // A segment reuses a file only if its first write has two of these batches. A busy machine may write the leader's empty
+    // entry alone, so the topics are then created again.
+    let is_reused_everywhere = (0..4).any(|attempt| {
+        if attempt > 0 {
+            delete_and_wait(&mut cluster.connect(1), "new");
+        }
+        create_replicated(&mut cluster.connect(1), "old", 1, &[]);
+        produce(&mut cluster.connect(leader(&cluster, "old")), "old", 0..DELETED_COUNT);
+        delete_and_wait(&mut cluster.connect(1), "old");
+        let expected = reused().map(|count| count + 1.0);
+        create_replicated(&mut cluster.connect(1), "new", 1, &[("write.caching", "true")]);
+        produce(&mut cluster.connect(leader(&cluster, "new")), "new", 0..40);
+        (0..50).any(|_| {
+            std::thread::sleep(Duration::from_millis(100));
+            reused() == expected
+        })
+    });
+    assert!(is_reused_everywhere, "files reused by each node: {:?}", reused());
     (1..=3).for_each(|id| cluster.kill(id));
     (1..=3).for_each(|id| cluster.spawn(id));
     cluster.wait_healthy(FORMATION_TIMEOUT);
