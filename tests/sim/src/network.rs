@@ -177,6 +177,16 @@ impl World {
         self.schedule_idle_checks(from, Some(to));
     }
 
+    /// Cuts both directions, and loses the messages that are on their way.
+    pub(crate) fn sever(&mut self, one: usize, other: usize) {
+        self.cut_direction(one, other);
+        self.cut_direction(other, one);
+        for id in self.network.connections_of(one).into_iter().filter(|id| id.from == other || id.to == other)
+        {
+            self.break_connection(id, self.network.connections[&id].epoch, false);
+        }
+    }
+
     /// Drops the packets of all connections that one node opens to another, as a firewall does.
     pub(crate) fn block_connecting(&mut self, from: usize, to: usize) {
         self.network.blocked.insert((from, to));

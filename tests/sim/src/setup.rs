@@ -87,6 +87,8 @@ pub struct RunPlan {
     pub is_large: bool,
     /// Whether its operator does nothing but move partitions off a paused node, and cancel that at the last moment.
     pub has_late_cancels: bool,
+    /// Whether its operator does nothing but give up nodes that return before one of the survivors knows of that.
+    pub has_early_returns: bool,
     /// Whether every round gives up nodes, all of which still have their disks.
     pub has_returning_nodes: bool,
     /// Whether its topics begin with a retention, which is lifted while a node cannot reach the active controller.
@@ -192,6 +194,7 @@ impl RunPlan {
             joining_nodes: 0,
             is_large: false,
             has_late_cancels: false,
+            has_early_returns: false,
             has_returning_nodes: false,
             has_lifted_retention: false,
             operations: 700,

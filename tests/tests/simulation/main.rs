@@ -108,6 +108,11 @@ fn fresh_seeds_of_late_cancels() {
     run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::late_cancels);
 }
 
+#[test]
+fn fresh_seeds_of_early_returns() {
+    run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::early_returns);
+}
+
 /// Simulates large clusters whose operator gives up nodes that are only paused or switched off.
 #[test]
 fn fresh_seeds_of_nodes_mistaken_for_dead() {

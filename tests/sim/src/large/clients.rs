@@ -240,7 +240,10 @@ impl World {
                 && self.network.paused.get(&frozen) == Some(&since_us)
                 && let Some(replica) = view.replica_on(node_id(frozen))
             {
-                self.large.ledgers.entry(view.group).or_default().give_up_frozen(replica.peer, since_us);
+                self.large.ledgers.entry(view.group).or_default().forbid_writes(replica.peer, since_us);
+            }
+            if self.plan.has_early_returns {
+                self.return_early(node, view, recovery);
             }
             // With named nodes, the recovery waits for every other copy, and so must keep all that they have committed.
             // A node that was named and has resumed may have added to them since they described themselves.

@@ -22,16 +22,16 @@ pub(super) struct Ledger {
     records: BTreeMap<i64, Acknowledged>,
     /// The peer id of each recovery, and the offset from which the records of earlier peers may be lost.
     losses: BTreeMap<PeerId, i64>,
-    /// The replicas that were given up while their node was paused, and when that pause began.
-    frozen: BTreeMap<PeerId, u64>,
+    /// The replicas that were given up without their knowledge, and the time from which they must accept no record.
+    forbidden: BTreeMap<PeerId, u64>,
     /// The highest offset up to which a client has asked to delete records.
     deleted_before: i64,
 }
 
 impl Ledger {
     pub(super) fn acknowledge(&mut self, offset: i64, new: Acknowledged) -> Result<(), String> {
-        if self.frozen.get(&new.leader).is_some_and(|since_us| new.sent_us > *since_us) {
-            return Err(format!("a replica that was given up during a pause has acknowledged {new:?}"));
+        if self.forbidden.get(&new.leader).is_some_and(|since_us| new.sent_us > *since_us) {
+            return Err(format!("a replica that was given up has acknowledged {new:?}"));
         }
         if self.losses.iter().any(|(peer, from)| new.leader < *peer && offset >= *from) {
             return Ok(());
@@ -42,8 +42,8 @@ impl Ledger {
         }
     }
 
-    pub(super) fn give_up_frozen(&mut self, peer: PeerId, since_us: u64) {
-        self.frozen.insert(peer, since_us);
+    pub(super) fn forbid_writes(&mut self, peer: PeerId, since_us: u64) {
+        self.forbidden.insert(peer, since_us);
     }
 
     pub(super) fn knows_recovery(&self, peer: PeerId) -> bool {

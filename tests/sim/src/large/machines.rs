@@ -87,7 +87,7 @@ impl World {
         true
     }
 
-    fn switch_off(&mut self, node: usize) {
+    pub(super) fn switch_off(&mut self, node: usize) {
         tracing::info!(node = node + 1, "a machine is switched off");
         self.large.machines[node].is_off = true;
         self.large.healthy_since_us = None;
@@ -97,7 +97,7 @@ impl World {
         self.forget_faults(node);
     }
 
-    fn switch_on(&mut self, node: usize) {
+    pub(super) fn switch_on(&mut self, node: usize) {
         tracing::info!(
             node = node + 1,
             disk = self.nodes[node].disk_replacements,

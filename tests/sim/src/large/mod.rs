@@ -6,12 +6,14 @@
 //! ```
 //! - `machines.rs`: the disks that are lost, late or corrupt, and the nodes that come and go
 //! - `operator.rs`: the operator's requests
+//! - `early_returns.rs`: the nodes that return while their recovery is being committed
 //! - `clients.rs`: the producers, and the reads that end a round
 //! - `ledger.rs`: the acknowledged records, and which of them a recovery may lose
 //!
 //! The `ReplicaObserver` checks meanwhile that no peer id is used by two data directories.
 
 mod clients;
+mod early_returns;
 mod ledger;
 mod machines;
 mod operator;
@@ -150,6 +152,15 @@ impl RunPlan {
         Self { has_late_cancels: true, network_partitions: false, has_congestion: false, ..Self::large(seed) }
     }
 
+    /// Returns a plan of the large mode in which nodes return while the recovery that gives them up is being committed.
+    #[must_use]
+    pub fn early_returns(seed: u64) -> Self {
+        // The metadata quorum must keep its majority without four nodes.
+        let plan =
+            Self { nodes: RACKS.len(), joining_nodes: 0, has_early_returns: true, ..Self::large(seed) };
+        Self { network_partitions: false, has_congestion: false, ..plan }
+    }
+
     /// Returns a plan of the large mode in which the nodes that are given up return.
     #[must_use]
     pub fn mistaken_for_dead(seed: u64) -> Self {
@@ -194,6 +205,8 @@ impl World {
                 (0..2).for_each(|_| self.produce_to_random_partition());
                 if self.plan.has_late_cancels {
                     self.move_and_cancel(&snapshot);
+                } else if self.plan.has_early_returns {
+                    self.give_up_majority(&snapshot);
                 } else if self.rng.random_bool(0.1) {
                     self.operator_step(&snapshot);
                 }
@@ -226,6 +239,7 @@ impl World {
         let lost = LostDisks { is_unclean: self.rng.random() };
         let themes = match self.plan.has_returning_nodes {
             true => [lost; 4],
+            false if self.plan.has_early_returns => [LostDisks { is_unclean: false }; 4],
             false => [LateDisks, lost, LostSegments, FlippedBit],
         };
         let theme =
@@ -235,11 +249,12 @@ impl World {
         self.large.affected.clear();
         self.large.machines.iter_mut().for_each(|machine| machine.has_returned = false);
         self.large.rounds += 1;
-        self.active_faults.allow_crashes(if self.plan.has_late_cancels { 0 } else { 3 });
+        let is_scripted = self.plan.has_late_cancels || self.plan.has_early_returns;
+        self.active_faults.allow_crashes(if is_scripted { 0 } else { 3 });
         let until_us = self.now_us() + self.rng.random_range(1_500_000..6_000_000);
         self.enter(Stage::Work(until_us));
         match theme {
-            _ if self.plan.has_late_cancels => Ok(()),
+            _ if is_scripted => Ok(()),
             LostSegments | FlippedBit => self.corrupt_replicas(snapshot),
             LateDisks | LostDisks { .. } => Ok(()),
         }

@@ -14,6 +14,7 @@ use chronik_net_codec::messages::create_topics_request::{
 };
 use chronik_net_codec::messages::{UnregisterBrokerRequest, UpdateFeaturesRequest};
 use chronik_net_codec::tags;
+use chronik_raft::leadership::Leadership;
 use chronik_tests::topics::{alter_request, str_bytes};
 use chronik_wal::types::{NodeId, RaftGroupId};
 use rand::Rng;
@@ -108,6 +109,7 @@ impl World {
     }
 
     /// Moves each partition of the frozen node to other nodes, and cancels that once the old replicas have left the Raft group.
+    /// One successor of that node then loses its link to the active controller, and so cannot give them new peer ids.
     pub(super) fn move_and_cancel(&mut self, snapshot: &Snapshot) {
         let Some((node, since_us)) = self.large.frozen else { return self.isolate_idle_leader(snapshot) };
         if self.now_us() > since_us + RESUME_AFTER_US {
@@ -124,6 +126,15 @@ impl World {
             if has_left && view.removing.contains(&replica) {
                 self.count("reassignments cancelled");
                 self.reassign(topic, index, None);
+                let (successor, old) = (node_number(leader.node), self.driver_hosting(node, view.group));
+                if old
+                    .is_some_and(|old| matches!(old.leadership(view.group), Some(Leadership::Leader { .. })))
+                    && let Some(controller) = self.observer.leader(RaftGroupId::METADATA).map(|one| one.node)
+                    && controller != successor
+                    && !(0..self.plan.nodes).any(|other| self.network.is_cut(other, controller))
+                {
+                    self.sever(successor, controller);
+                }
             } else if !view.is_reassigning() && leader.node != frozen && self.rng.random_bool(0.3) {
                 let mut nodes =
                     Vec::from_iter(snapshot.brokers.keys().rev().copied().filter(|node| *node != frozen));
@@ -206,7 +217,7 @@ impl World {
         self.request_recovery(dead_nodes);
     }
 
-    fn request_recovery(&mut self, dead_nodes: Vec<i32>) {
+    pub(super) fn request_recovery(&mut self, dead_nodes: Vec<i32>) {
         let request = RecoveryRequest { dead_nodes, accepts_loss: true, ..RecoveryRequest::default() };
         let json = serde_json::to_vec(&request).expect("plain data");
         let request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::RECOVERY, json.into());
