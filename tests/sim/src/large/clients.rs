@@ -259,7 +259,10 @@ impl World {
             let committed = survivors.filter_map(|replica| {
                 let shard = self.shard_on(node_number(replica.node), view.group)?;
                 let is_durable = shard.driver().persisted(view.group) >= shard.driver().applied(view.group);
-                shard.partitions().get(&view.group).filter(|_| is_durable).map(|one| one.high_watermark.0)
+                // A new replica that has not reached its log start has only deleted records.
+                let end = shard.driver().log_end_offset(view.group)?;
+                let replica = shard.partitions().get(&view.group).filter(|one| is_durable && one.log_start <= end);
+                replica.map(|one| one.high_watermark.0)
             });
             let kept_before = committed.max().unwrap_or(0);
             self.large.ledgers.entry(view.group).or_default().accept_loss(recovery.peer, kept_before);
