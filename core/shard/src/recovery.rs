@@ -125,7 +125,7 @@ impl ShardContext {
             return Vec::new();
         };
         let is_other_member = |one: &&Replica| {
-            (raft.voters.contains(&one.peer.0) || raft.learners.contains(&one.peer.0))
+            [&raft.voters, &raft.voters_outgoing, &raft.learners].iter().any(|ids| ids.contains(&one.peer.0))
                 && one.node != self.node
                 && !partition.gone.contains(&one.peer)
         };
@@ -160,6 +160,7 @@ impl ShardContext {
         });
         let last_index = driver.last_index(group).unwrap_or_default();
         let voters = driver.configuration(group).into_iter().flat_map(|configuration| &configuration.voters);
+        let outgoing_voters = driver.configuration(group).into_iter().flat_map(|one| &one.voters_outgoing);
         ReplicaStatus::Intact(ReplicaReport {
             peer: state.peer,
             term: state.hard.term,
@@ -172,6 +173,7 @@ impl ShardContext {
             is_unrepairable_choice: false,
             is_compacted: may_be_compacted(partition),
             voters: voters.copied().map(PeerId).collect(),
+            outgoing_voters: outgoing_voters.copied().map(PeerId).collect(),
             leads: self.has_quorum_without(group, without) && !may_need_node,
         })
     }

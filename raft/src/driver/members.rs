@@ -1,4 +1,4 @@
-//! Membership changes, one member at a time. The leader changes a group's members until they match its
+//! Membership changes, of one member or of two together. The leader changes a group's members until they match its
 //! replica assignment (core/docs/safety.md, rule 9).
 //!
 //! ```text
@@ -14,7 +14,7 @@
 
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 use raft::ProgressState;
-use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
+use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
 use super::Driver;
 use crate::error::ProposeError;
@@ -129,29 +129,64 @@ impl Driver {
         group: RaftGroupId,
         change: MemberChange,
     ) -> Result<(RaftIndex, Term), ProposeError> {
+        self.change_members(group, &[change])
+    }
+
+    /// Like [`Self::change_member`], for several changes that take effect together. They begin a joint configuration, which
+    /// lasts until [`Self::leave_joint_configuration`].
+    #[doc(hidden)]
+    pub fn change_members(
+        &mut self,
+        group: RaftGroupId,
+        changes: &[MemberChange],
+    ) -> Result<(RaftIndex, Term), ProposeError> {
         let slot = self.slot_of(group).ok_or(ProposeError::UnknownGroup(group))?;
         self.group_at(slot).check_proposable(0)?;
-        if !self.group_at(slot).storage().configuration.get_voters_outgoing().is_empty() {
-            // raft-rs normally leaves a joint configuration automatically, but not if the leader has changed
-            // in the meantime. Propose the exit explicitly.
+        if self.is_joint(group) {
             let _ = self.propose_configuration(group, &ConfChangeV2::default());
             return Err(ProposeError::ConfigurationBusy);
         }
-        self.group_at(slot).check_change(change)?;
-        let (kind, peer) = match change {
-            MemberChange::AddLearner(peer) => (ConfChangeType::AddLearnerNode, peer),
-            MemberChange::Promote(peer) => (ConfChangeType::AddNode, peer),
-            MemberChange::Remove(peer) if peer == self.group_at(slot).peer => {
-                return Err(self.transfer_to_best_voter(slot));
-            }
-            MemberChange::Remove(peer) => (ConfChangeType::RemoveNode, peer),
-        };
-        let mut single = ConfChangeSingle::default();
-        single.set_change_type(kind);
-        single.node_id = peer.0;
-        let mut change = ConfChangeV2::default();
-        change.mut_changes().push(single);
-        self.propose_configuration(group, &change)
+        let mut proposal = ConfChangeV2::default();
+        for change in changes.iter().copied() {
+            self.group_at(slot).check_change(change)?;
+            let (kind, peer) = match change {
+                MemberChange::AddLearner(peer) => (ConfChangeType::AddLearnerNode, peer),
+                MemberChange::Promote(peer) => (ConfChangeType::AddNode, peer),
+                MemberChange::Remove(peer) if peer == self.group_at(slot).peer => {
+                    return Err(self.transfer_to_best_voter(slot));
+                }
+                MemberChange::Remove(peer) => (ConfChangeType::RemoveNode, peer),
+            };
+            let mut single = ConfChangeSingle::default();
+            single.set_change_type(kind);
+            single.node_id = peer.0;
+            proposal.mut_changes().push(single);
+        }
+        if changes.len() > 1 {
+            // raft-rs would leave it automatically only if the leader stayed the same.
+            proposal.set_transition(ConfChangeTransition::Explicit);
+        }
+        self.propose_configuration(group, &proposal)
+    }
+
+    /// Returns whether the applied configuration needs a majority of both the old and the new voters.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_joint(&self, group: RaftGroupId) -> bool {
+        self.configuration(group).is_some_and(|configuration| !configuration.voters_outgoing.is_empty())
+    }
+
+    /// Proposes that only the new voters of a joint configuration count. A leader that is not one of them transfers leadership
+    /// instead.
+    #[doc(hidden)]
+    pub fn leave_joint_configuration(&mut self, group: RaftGroupId) -> Result<(), ProposeError> {
+        let slot = self.slot_of(group).ok_or(ProposeError::UnknownGroup(group))?;
+        let led = self.group_at(slot);
+        led.check_proposable(0)?;
+        if !led.storage().configuration.voters.contains(&led.peer.0) {
+            return Err(self.transfer_to_best_voter(slot));
+        }
+        self.propose_configuration(group, &ConfChangeV2::default()).map(drop)
     }
 
     /// Transfers leadership to the reachable voter that has replicated the most of the log.

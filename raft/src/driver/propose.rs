@@ -74,8 +74,8 @@ impl Driver {
     /// Appends a configuration change. The next change is accepted only once this one is applied and locally
     /// durable.
     ///
-    /// A change of more than one member goes through a joint configuration, which raft-rs leaves
-    /// automatically.
+    /// A change of more than one member goes through a joint configuration. Unless its transition is explicit, raft-rs
+    /// leaves that automatically.
     ///
     /// # Errors
     /// See [`ProposeError`]. Nothing is appended.

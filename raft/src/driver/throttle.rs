@@ -104,7 +104,8 @@ impl Driver {
     pub fn resume_backpressured_voters(&mut self, group: RaftGroupId) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.group_at(slot);
-        let voters = group.storage().configuration.get_voters().to_vec();
+        let configuration = &group.storage().configuration;
+        let voters = [configuration.get_voters(), configuration.get_voters_outgoing()].concat();
         let resumed = group.backpressured_peers.extract_if(.., |peer| voters.contains(&peer.0));
         let resumed: Vec<PeerId> = resumed.collect();
         if !resumed.is_empty() {

@@ -28,6 +28,13 @@ const DETECTION_US_MAX: u64 = 150_000;
 /// Maximum backoff between connection attempts.
 const BACKOFF_US_MAX: u64 = 500_000;
 
+/// Maximum time by which a leader's report of a reassignment is held up, if the plan delays those.
+const REPORT_DELAY_US_MAX: u64 = 1_500_000;
+
+fn is_reassignment_report(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Ask { body, .. } if String::from_utf8_lossy(body).contains("complete_placement"))
+}
+
 /// Identifies a peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PeerConnectionId {
@@ -277,7 +284,9 @@ impl World {
             self.queue.schedule_at(now_us + duplicate_delay_us, WorldEvent::Network(copy));
         }
         let mut at_us = now_us + delay_us;
-        if reorders && self.rng.random_bool(0.04) {
+        if self.plan.has_reversed_moves && is_reassignment_report(&message) {
+            at_us += self.rng.random_range(0..REPORT_DELAY_US_MAX);
+        } else if reorders && self.rng.random_bool(0.04) {
             at_us += self.rng.random_range(0..10_000);
         } else {
             at_us = at_us.max(connection.last_arrival_us);

@@ -109,6 +109,11 @@ fn fresh_seeds_of_late_cancels() {
 }
 
 #[test]
+fn fresh_seeds_of_reversed_moves() {
+    run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::reversed_moves);
+}
+
+#[test]
 fn fresh_seeds_of_early_returns() {
     run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::early_returns);
 }

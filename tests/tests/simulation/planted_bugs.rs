@@ -451,7 +451,6 @@ fn planted_bugs_of_large_clusters_are_found() {
         (InternalBug::CancelledCopyCounts, 20),
         (InternalBug::EarlyTakeover, 4),
         (InternalBug::LogStartsNotCompared, 17),
-        (InternalBug::DroppedReplicaAdded, 610_238),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
@@ -463,6 +462,9 @@ fn planted_bugs_of_large_clusters_are_found() {
     assert_planted_bug_is_detected(bug, 2, RunPlan::late_cancels);
     let bug = PlantedBug::Internal(InternalBug::ReturnedNodeAccepted);
     assert_planted_bug_is_detected(bug, 1, RunPlan::early_returns);
+    for bug in [InternalBug::DroppedReplicaAdded, InternalBug::PromotedAlone] {
+        assert_planted_bug_is_detected(PlantedBug::Internal(bug), 1, RunPlan::reversed_moves);
+    }
 }
 
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does. To look for a new first

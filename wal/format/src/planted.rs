@@ -246,6 +246,8 @@ pub enum InternalBug {
     OutdatedSettingsApplied,
     /// Raft's timers run at full speed while heartbeats wait behind records.
     CongestionIgnored,
+    /// A move promotes each new replica alone, so that one rack can have half of the votes.
+    PromotedAlone,
 }
 
 #[cfg(debug_assertions)]

@@ -133,27 +133,13 @@ pub struct Controller {
     load: Option<Arc<Load>>,
     /// What new partitions should avoid.
     hints: Arc<crate::balancer::PlacementHints>,
-    /// Whether a node runs version 0.1.0, whose shards visit all their partitions for each reversal mark.
-    has_older_node: bool,
 }
 
 impl Controller {
     /// Creates the controller for a leader that has applied all entries up to its own term.
     #[must_use]
     pub fn new(state: &MetadataState) -> Self {
-        Self {
-            speculative: state.clone(),
-            in_flight: 0,
-            load: None,
-            hints: Arc::default(),
-            has_older_node: false,
-        }
-    }
-
-    /// Notes whether a node runs version 0.1.0. If so, cancelled replicas are not marked.
-    #[doc(hidden)]
-    pub fn set_has_older_node(&mut self, has_older_node: bool) {
-        self.has_older_node = has_older_node;
+        Self { speculative: state.clone(), in_flight: 0, load: None, hints: Arc::default() }
     }
 
     /// Records that the oldest in-flight plan has been applied. `state` is the resulting state.
@@ -230,10 +216,7 @@ impl Controller {
         let at = usize::from(matches!(commands.first(), Some(Command::MintClusterId { .. })));
         commands.splice(at..at, features::feature_use_commands(self, &commands));
         for planned in std::mem::take(&mut commands) {
-            let marks = match planned {
-                Command::PlaceReplicas { .. } if self.has_older_node => Vec::new(),
-                _ => self.speculative.reversal_commands(&planned),
-            };
+            let marks = self.speculative.reversal_commands(&planned);
             for command in marks.into_iter().chain([planned]) {
                 // A command that conflicts with the state that it was planned against would be acknowledged to
                 // the client and then rejected on every node.

@@ -31,12 +31,8 @@ use crate::membership::{
 use crate::names::CLUSTER_METADATA;
 use crate::requests::ControllerRequest;
 use crate::snapshot::{Snapshot, TopicView};
-use crate::state::{MetadataState, Partition, Topic};
+use crate::state::{Broker, MetadataState, Partition, Topic};
 use crate::store::StoreChange;
-
-/// The UUID version of the incarnation ids that releases without partition recovery register. Later ones register
-/// version 8 (`net/src/peer/start_id.rs`). A node that is down has no connection whose protocol level could be read instead.
-const OLDER_INCARNATION_VERSION: usize = 4;
 
 /// A partition that a request selects.
 struct Selected<'a> {
@@ -430,8 +426,7 @@ fn decide(
 
 /// Returns whether a node is registered with a version that goes on acknowledging records after a pause (rule 27).
 fn runs_older_version(state: &MetadataState, node: NodeId) -> bool {
-    let broker = state.brokers().get(&node);
-    broker.is_some_and(|broker| broker.incarnation.get_version_num() == OLDER_INCARNATION_VERSION)
+    state.brokers().get(&node).is_some_and(Broker::runs_older_version)
 }
 
 /// Returns why a request must not give up a node that is down, if it must not.

@@ -24,7 +24,7 @@ pub use self::reports::{ReplicaMessage, ReplicaReport, ReplicaReports, ReplicaSt
 use crate::balancer::PartitionKey;
 use crate::command::Replica;
 use crate::snapshot::{Leader, PartitionView, Snapshot};
-use crate::state::MetadataState;
+use crate::state::{Broker, MetadataState};
 
 /// Distance between a recovery's term and the highest known one. The lost replicas may have held elections that no
 /// survivor has seen.
@@ -32,6 +32,19 @@ pub const TERM_INCREASE: u64 = 1_000;
 
 /// That distance if no surviving replica has reported a term.
 pub const BLIND_TERM_INCREASE: u64 = 100_000;
+
+/// The UUID version of the incarnation ids that version 0.1.0 registers. Later ones register version 8
+/// (`net/src/peer/start_id.rs`).
+const OLDER_INCARNATION_VERSION: usize = 4;
+
+#[doc(hidden)]
+impl Broker {
+    /// Returns whether the node last registered with version 0.1.0. Unlike its protocol level, that is known while it is down.
+    #[must_use]
+    pub fn runs_older_version(&self) -> bool {
+        self.incarnation.get_version_num() == OLDER_INCARNATION_VERSION
+    }
+}
 
 /// What a metadata snapshot has about lost replicas and recoveries.
 #[derive(Clone, Debug, Default)]
@@ -218,9 +231,12 @@ impl Snapshot {
         let is_cancelled_late =
             view.adding.iter().any(|one| is_promoted(&one) && view.removing.contains(one))
                 && view.base.iter().any(|one| is_replaced(*one, &view.replicas) && !self.is_lost(*one));
+        // Three or more voters are exchanged in pairs, so an old one leaves with the first promotion.
+        let has_exchanged = view.base.len() >= 3 && view.adding.iter().any(|one| is_promoted(&one));
         let may_be_removed = |replica: &&Replica| {
             let is_leaving = view.removing.contains(replica) || !view.replicas.contains(replica);
-            let may_have_left = is_target_promoted || is_cancelled_late && !is_promoted(replica);
+            let may_have_left =
+                is_target_promoted || (is_cancelled_late || has_exchanged) && !is_promoted(replica);
             is_leaving && !is_up(replica) && (may_have_left || is_removed_at_once(**replica))
         };
         2 * up_count <= voters().filter(|replica| !may_be_removed(replica)).count()

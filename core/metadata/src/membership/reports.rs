@@ -28,6 +28,9 @@ pub struct ReplicaReport {
     pub committed_offset: KafkaOffset,
     /// The voters of its applied configuration.
     pub voters: Vec<PeerId>,
+    /// The earlier voters if that is a joint configuration, which needs their majority too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outgoing_voters: Vec<PeerId>,
     /// Whether it leads, and has a quorum and all records without the node that the request names.
     pub leads: bool,
     /// The nodes that have, or may have, records before its log start offset.

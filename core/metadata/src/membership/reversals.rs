@@ -20,7 +20,7 @@ use chronik_wal_format::types::PeerId;
 use uuid::Uuid;
 
 use crate::command::{Command, Replica};
-use crate::state::MetadataState;
+use crate::state::{Broker, MetadataState};
 
 pub(super) const PREFIX: &str = "reversal.";
 
@@ -51,6 +51,10 @@ impl MetadataState {
         };
         match command {
             _ if InternalBug::DroppedReplicaAdded.is_planted() => Vec::new(),
+            // Each shard of such a node would visit all its partitions for every mark.
+            Command::PlaceReplicas { .. } if self.brokers().values().any(Broker::runs_older_version) => {
+                Vec::new()
+            }
             Command::PlaceReplicas { id, partition, replicas } => {
                 let removing = self.partition(id, *partition).into_iter().flat_map(|one| &*one.removing);
                 let reassigned = Vec::from_iter(removing.copied().filter(|one| replicas.contains(one)));

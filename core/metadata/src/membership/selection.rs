@@ -137,8 +137,31 @@ pub(crate) fn survivors(evidence: &Evidence<'_>, chosen: PeerId) -> Vec<Replica>
 
 /// A replica votes only for a candidate whose log is at least as complete as its own.
 fn can_be_elected(candidate: &ReplicaReport, intact: &[(NodeId, &ReplicaReport)]) -> bool {
-    let is_supporter =
-        |one: &ReplicaReport| candidate.voters.contains(&one.peer) && one.last_entry <= candidate.last_entry;
-    let votes = intact.iter().filter(|(_, one)| is_supporter(one)).count();
-    candidate.voters.contains(&candidate.peer) && 2 * votes > candidate.voters.len()
+    let has_majority = |voters: &[PeerId]| {
+        let is_supporter =
+            |one: &ReplicaReport| voters.contains(&one.peer) && one.last_entry <= candidate.last_entry;
+        2 * intact.iter().filter(|(_, one)| is_supporter(one)).count() > voters.len()
+    };
+    let ReplicaReport { peer, voters, outgoing_voters, .. } = candidate;
+    (voters.contains(peer) || outgoing_voters.contains(peer))
+        && has_majority(voters)
+        && (outgoing_voters.is_empty() || has_majority(outgoing_voters))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joint_configuration_needs_a_majority_of_the_old_and_of_the_new_voters() {
+        let (voters, outgoing_voters) = ([1, 2, 4].map(PeerId).to_vec(), [1, 2, 3].map(PeerId).to_vec());
+        let joint = ReplicaReport { voters, outgoing_voters, ..ReplicaReport::default() };
+        for (up, has_leader) in [(&[1, 2][..], true), (&[3, 1, 4], true), (&[1, 4], false), (&[1, 3], false)]
+        {
+            let reports =
+                Vec::from_iter(up.iter().map(|id| ReplicaReport { peer: PeerId(*id), ..joint.clone() }));
+            let intact = Vec::from_iter(reports.iter().map(|report| (NodeId(0), report)));
+            assert_eq!(can_be_elected(&reports[0], &intact), has_leader, "{up:?}");
+        }
+    }
 }

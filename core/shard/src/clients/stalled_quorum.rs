@@ -35,7 +35,8 @@ impl ShardContext {
         };
         // Only a leader has an ISR.
         (1..isr.voter_count).contains(&isr.count())
-            && isr.nodes().iter().filter(|node| is_up(node)).count() <= isr.voter_count / 2
+            && (isr.nodes().iter().filter(|node| is_up(node)).count() <= isr.voter_count / 2
+                || self.driver.is_joint(group))
             && self.driver.is_quorum(group, |peer| reachable_node(peer).is_some())
             && !self.driver.is_quorum(group, is_current)
     }

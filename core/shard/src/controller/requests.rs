@@ -5,7 +5,7 @@ use chronik_core_metadata::controller::mutation_quota::MutationQuota;
 use chronik_core_metadata::controller::{Plan, PlanContext};
 use chronik_core_metadata::state::Broker;
 use chronik_net_codec::messages::UpdateFeaturesResponse;
-use chronik_net_codec::peer_protocol::{MIRRORS_FROM, RECOVERY_FROM, REGISTRY_FROM};
+use chronik_net_codec::peer_protocol::{MIRRORS_FROM, REGISTRY_FROM};
 use chronik_net_codec::tags;
 use chronik_wal::types::NodeId;
 use kafka_protocol::ResponseError;
@@ -95,10 +95,6 @@ impl ControllerHost {
             })
         };
         let support = [MIRRORS_FROM, REGISTRY_FROM].map(all_support);
-        if let Some(controller) = &mut self.controller {
-            let is_older = |node: &NodeId| context.has_protocol_version_below(*node, RECOVERY_FROM);
-            controller.set_has_older_node(self.state.brokers().keys().any(is_older));
-        }
         let previous_controller = self.controller.clone();
         let Some(mut plan) = self.plan(request, id, now_ms, support) else { return };
         context.record_limit_hit(Limit::MutationQuotas, self.mutation_quota_buckets.take_evicted());

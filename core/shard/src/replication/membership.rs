@@ -4,8 +4,8 @@
 //! ```text
 //! new assignment ─▶ learner ─▶ caught up ─▶ voter ─▶ the old replica is removed ─▶ CompletePlacement to the controller
 //! ```
-//! Changes are made one at a time, additions before removals, so that a partition never has fewer copies than
-//! before. The exception is a replica whose disk is lost: it is removed before its replacement is added. Such
+//! Changes are made one at a time or in pairs (`paired_changes.rs`), additions first, so that a partition never has fewer copies
+//! than before. The exception is a replica whose disk is lost: it is removed before its replacement is added. Such
 //! a replica holds no data. If it and its replacement were both voters, the loss of one more node would cost
 //! the Raft group its quorum, even with all replicas in sync.
 //!
@@ -37,6 +37,7 @@ use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::Replication;
 use super::late_requests::{LateRequests, needs_mark};
+use super::paired_changes::{Member, holds_learners, is_waiting_learner, next_changes, second_removal};
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::controller::ControllerRequest;
@@ -169,6 +170,7 @@ impl Replication {
                 .iter()
                 .any(|replica| is_not_voter(replica) || context.lacks_records(group, replica.peer))
             || !configuration.get_learners().is_empty()
+            || context.driver.is_joint(group)
             || context.driver.is_changing_members(group);
         differs.then_some(target)
     }
@@ -254,11 +256,14 @@ impl Replication {
     }
 
     /// Returns the number of a Raft group's learners that are catching up. A learner on an unreachable node
-    /// is not counted, because it costs nothing and must not delay others.
+    /// is not counted, because it costs nothing and must not delay others. Nor is one that only waits for the other learners.
     fn catching_up_count(&self, context: &ShardContext, group: RaftGroupId) -> usize {
         let Some(configuration) = context.driver.configuration(group) else { return 0 };
         let learners = configuration.get_learners().iter().copied().map(PeerId);
-        learners.filter(|learner| context.reachable_node(group, *learner).is_some()).count()
+        let is_waiting = |learner| is_waiting_learner(context, group, learner);
+        learners
+            .filter(|learner| context.reachable_node(group, *learner).is_some() && !is_waiting(*learner))
+            .count()
     }
 
     /// Takes the next reassignment step for a Raft group.
@@ -269,6 +274,12 @@ impl Replication {
         target: &[Replica],
         round: &mut ReassignmentRound,
     ) {
+        // Everything was checked before it began, and it cannot be undone.
+        if context.driver.is_joint(group) {
+            _ = context.driver.leave_joint_configuration(group);
+            round.made_progress = true;
+            return;
+        }
         let (Some(configuration), Some(state), Some(partition)) = (
             context.driver.configuration(group),
             context.driver.state(group),
@@ -281,10 +292,14 @@ impl Replication {
         peers.retain(|peer| target.iter().all(|replica| replica.peer != *peer));
         peers.extend(target.iter().map(|replica| replica.peer));
         let urgency = context.urgency(group) as usize;
+        let holds_learners = holds_learners(context, group);
         let members = Members {
             own: state.peer,
             replaced: &partition.gone,
-            is_caught_up: |peer| is_reliable(context, group, peer),
+            is_caught_up: |peer: PeerId| {
+                is_reliable(context, group, peer)
+                    && !(holds_learners && configuration.learners.contains(&peer.0))
+            },
             may_add_learner: |peer| {
                 round.catching_up_counts[urgency] < CATCHING_UP_LEARNERS_MAX
                     // An empty directory that waits to take over is fenced. The learner would make it wait for ever.
@@ -292,7 +307,21 @@ impl Replication {
             },
         };
         let is_reassigning = context.partition_view(group).is_some_and(PartitionView::is_reassigning);
-        let step = next_step(configuration, &peers, &members);
+        let (step, paired_change) = match next_step(configuration, &peers, &members) {
+            Step::Wait if holds_learners => {
+                next_changes(&describe_members(context, group, state.peer), &peers)
+                    .map_or((Step::Wait, None), |(change, paired)| (Step::Change(change), paired))
+            }
+            // A lost voter leaves without any check, and the tiered records of only one replica can be checked at a time.
+            step @ Step::Change(MemberChange::Remove(peer))
+                if holds_learners
+                    && !partition.gone.contains(&peer)
+                    && partition.local_start() == partition.log_start =>
+            {
+                (step, second_removal(&describe_members(context, group, state.peer), &peers, peer))
+            }
+            step => (step, None),
+        };
         let (removes_voter, is_replaced) = match step {
             Step::Change(MemberChange::Remove(peer)) => {
                 (configuration.get_voters().contains(&peer.0), partition.gone.contains(&peer))
@@ -405,9 +434,13 @@ impl Replication {
             // A membership change for an earlier assignment is still pending. Wait for it, because it may add
             // a member that must then be removed.
             Step::Reached if context.driver.is_changing_members(group) => {}
-            Step::Change(change) => match context.driver.change_member(group, change) {
+            Step::Change(change) => match context
+                .driver
+                .change_members(group, &Vec::from_iter([change].into_iter().chain(paired_change)))
+            {
                 Ok(_) => {
-                    tracing::info!(group = group.0, ?change, "changing the replicas of a partition");
+                    let with = paired_change.map(tracing::field::debug);
+                    tracing::info!(group = group.0, ?change, with, "changing the replicas of a partition");
                     round.catching_up_counts[urgency] +=
                         usize::from(matches!(change, MemberChange::AddLearner(_)));
                     round.made_progress = true;
@@ -516,6 +549,18 @@ impl Replication {
 fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     context.driver.is_caught_up(group, peer)
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
+}
+
+fn describe_members(context: &ShardContext, group: RaftGroupId, leader: PeerId) -> Vec<Member<'_>> {
+    let rack = |peer| context.snapshot.brokers.get(&context.node_of(group, peer)?)?.rack.as_deref();
+    let members = context.driver.progress(group).into_iter().map(|member| Member {
+        peer: member.peer,
+        rack: rack(member.peer),
+        is_voter: member.is_voter,
+        is_leader: member.peer == leader,
+        is_caught_up: is_reliable(context, group, member.peer),
+    });
+    members.collect()
 }
 
 /// Returns whether `log repair` has cut the only replica's log before the index up to which new replicas skip configuration

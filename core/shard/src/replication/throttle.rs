@@ -27,6 +27,7 @@ use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_wal::types::{PeerId, RaftGroupId};
 
 use super::Replication;
+use super::paired_changes::is_waiting_learner;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::partition::Partition;
@@ -127,7 +128,7 @@ impl Replication {
             return Vec::new();
         }
         let in_sync = partition.in_sync.nodes();
-        let has_quorum = in_sync.len() > context.voter_count(group) / 2;
+        let has_quorum = in_sync.len() > context.voter_count(group) / 2 && !context.driver.is_joint(group);
         let is_in_sync = |member: &MemberProgress| {
             member.is_voter && context.node_of(group, member.peer).is_some_and(|node| in_sync.contains(&node))
         };
@@ -144,7 +145,7 @@ impl Replication {
         let is_throttled = |member: &MemberProgress| match member.is_voter {
             _ if stays(member.peer) => false,
             true => has_quorum && !is_in_sync(member),
-            false => true,
+            false => !is_waiting_learner(context, group, member.peer),
         };
         let local_peer = context.driver.state(group).map(|state| state.peer);
         let members = context.driver.progress(group).into_iter().filter(is_throttled);
@@ -336,13 +337,19 @@ impl Replication {
         else {
             return false;
         };
+        if context.driver.is_joint(group) {
+            return false;
+        }
         if !configuration.get_voters().contains(&state.peer.0) {
             return true;
         }
         let has_quorum_without_local_replica = |view: &PartitionView| {
             // After a leader has failed, its ISR stays until the successor has committed an entry, which may need this replica.
             let reachable_count = view.in_sync.iter().filter(|node| context.nodes_up.contains(node)).count();
+            // The leader may need this replica in a configuration that it has yet to receive.
+            let has_new_voter = view.adding.iter().any(|replica| view.in_sync.contains(&replica.node));
             !view.in_sync.contains(&context.node)
+                && !has_new_voter
                 && reachable_count > configuration.get_voters().len() / 2
                 && context.snapshot.acting_leader(view).is_some()
         };

@@ -318,6 +318,53 @@ fn a_leader_adds_no_replica_until_the_controller_has_confirmed_its_metadata() {
     produce_until_reassigned(&mut cluster, group, &[destination]);
 }
 
+#[test]
+fn a_single_replica_does_not_depend_on_the_first_of_two_new_ones() {
+    let (mut cluster, group, [source, fast]) = with_one_replica();
+    let slow = cluster.wait_for_leader(RaftGroupId::METADATA);
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
+        to == NodeId(slow) && matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)
+    }));
+    reassign(&mut cluster, &[source, fast, slow]);
+    cluster.advance(2_000);
+    cluster.kill(fast, true);
+    cluster.advance(2_000);
+    assert_eq!(cluster.produce(source, group, small_batch(), Acks::All).error, ErrorCode::None);
+}
+
+/// Six nodes are in three racks, and all replicas move. In one case, two new replicas are slower than the third.
+#[test]
+fn a_partition_survives_the_loss_of_a_rack_at_every_stage_of_a_move() {
+    for (rack, slow_ms, fails_after_ms) in (1..=3).flat_map(|rack| {
+        [(rack, 2_000, 1_000)].into_iter().chain((0..12).map(move |stage| (rack, 0, 100 + 50 * stage)))
+    }) {
+        let racks = (1..=6).map(|node| (NodeId(node), (node % 3).to_string())).collect();
+        let mut cluster = Cluster::start_nodes(&Setup { racks, ..Setup::default() }, 6);
+        cluster.advance(3_000);
+        let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", "2")]);
+        reassign(&mut cluster, &[1, 2, 3]);
+        let acknowledged = produce_until_reassigned(&mut cluster, group, &[1, 2, 3]);
+        cluster.drop_filter = Some(Box::new(move |_, to, message| {
+            slow_ms > 0 && to.0 > 4 && matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)
+        }));
+        reassign(&mut cluster, &[4, 5, 6]);
+        cluster.advance(fails_after_ms);
+        [rack, rack + 3].into_iter().for_each(|node| cluster.kill(node, true));
+        cluster.drop_filter = None;
+        cluster.advance(10_000);
+
+        let (case, leader) =
+            (format!("rack {rack} after {fails_after_ms} ms"), cluster.wait_for_leader(group));
+        let error = cluster.produce(leader, group, small_batch(), Acks::All).error;
+        assert_eq!(error, ErrorCode::None, "{case}");
+        let snapshot = &cluster[leader].shard.context.snapshot;
+        assert!(!snapshot.lacks_majority(&snapshot.topic(TOPIC).unwrap().partitions[0]), "{case}");
+        [rack, rack + 3].into_iter().for_each(|node| cluster.restart(node));
+        let acknowledged = acknowledged + 1 + produce_until_reassigned(&mut cluster, group, &[4, 5, 6]);
+        assert_eq!(cluster.read_all(group, 0).len(), acknowledged, "{case}");
+    }
+}
+
 /// Both followers have left the Raft group when the shrink is cancelled, and one of them is down.
 #[test]
 fn late_cancel_of_a_shrink_does_not_hide_the_leader_while_a_node_is_down() {

@@ -261,7 +261,8 @@ impl World {
                 let is_durable = shard.driver().persisted(view.group) >= shard.driver().applied(view.group);
                 // A new replica that has not reached its log start has only deleted records.
                 let end = shard.driver().log_end_offset(view.group)?;
-                let replica = shard.partitions().get(&view.group).filter(|one| is_durable && one.log_start <= end);
+                let replica =
+                    shard.partitions().get(&view.group).filter(|one| is_durable && one.log_start <= end);
                 replica.map(|one| one.high_watermark.0)
             });
             let kept_before = committed.max().unwrap_or(0);

@@ -161,6 +161,17 @@ impl RunPlan {
         Self { network_partitions: false, has_congestion: false, ..plan }
     }
 
+    /// Returns a plan of the large mode in which a report of a move arrives after the move was reversed and repeated.
+    #[must_use]
+    pub fn reversed_moves(seed: u64) -> Self {
+        Self {
+            has_reversed_moves: true,
+            network_partitions: false,
+            has_congestion: false,
+            ..Self::large(seed)
+        }
+    }
+
     /// Returns a plan of the large mode in which the nodes that are given up return.
     #[must_use]
     pub fn mistaken_for_dead(seed: u64) -> Self {
@@ -205,6 +216,8 @@ impl World {
                 (0..2).for_each(|_| self.produce_to_random_partition());
                 if self.plan.has_late_cancels {
                     self.move_and_cancel(&snapshot);
+                } else if self.plan.has_reversed_moves {
+                    self.move_or_reverse(&snapshot)?;
                 } else if self.plan.has_early_returns {
                     self.give_up_majority(&snapshot);
                 } else if self.rng.random_bool(0.1) {
@@ -249,7 +262,8 @@ impl World {
         self.large.affected.clear();
         self.large.machines.iter_mut().for_each(|machine| machine.has_returned = false);
         self.large.rounds += 1;
-        let is_scripted = self.plan.has_late_cancels || self.plan.has_early_returns;
+        let is_scripted =
+            self.plan.has_late_cancels || self.plan.has_early_returns || self.plan.has_reversed_moves;
         self.active_faults.allow_crashes(if is_scripted { 0 } else { 3 });
         let until_us = self.now_us() + self.rng.random_range(1_500_000..6_000_000);
         self.enter(Stage::Work(until_us));

@@ -145,6 +145,31 @@ impl World {
         }
     }
 
+    /// Moves one replica of a partition, or moves it back if the Raft group has the new members and the report is on its way.
+    /// Checks that no such move leaves four or six voters, of which one rack could have half.
+    pub(super) fn move_or_reverse(&mut self, snapshot: &Snapshot) -> Result<(), String> {
+        for (topic, index, view) in
+            partitions(snapshot).into_iter().filter(|(topic, ..)| !topic.is_internal())
+        {
+            let driver = view.leader.and_then(|one| self.driver_hosting(node_number(one.node), view.group));
+            let Some(members) = driver.and_then(|driver| driver.configuration(view.group)) else { continue };
+            if [4, 6].contains(&members.voters.len()) {
+                return Err(format!("{}-{index} has the voters {:?}", topic.name, members.voters));
+            }
+            let target = view.target();
+            let is_reached = members.voters.len() == target.len()
+                && target.iter().all(|one| members.voters.contains(&one.peer.0));
+            let mut nodes = Vec::from_iter(target.iter().map(|replica| replica.node));
+            let former = view.removing.iter().map(|replica| replica.node);
+            let other = former.chain(snapshot.brokers.keys().copied()).find(|node| !nodes.contains(node));
+            if let Some(other) = other.filter(|_| is_reached && self.rng.random_bool(0.2)) {
+                nodes[0] = other;
+                self.reassign(topic, index, Some(nodes));
+            }
+        }
+        Ok(())
+    }
+
     /// Chooses any number of replicas, often starting with those that the partition has, or with a `corrupt` one.
     fn random_replicas(
         &mut self,

@@ -303,8 +303,17 @@ fn a_cancelled_replica_that_is_assigned_again_is_marked_until_the_move_is_comple
 #[test]
 fn a_cancelled_replica_is_not_marked_during_a_rolling_upgrade() {
     let mut fixture = new_fixture();
+    let (node, directory, listeners) = (NodeId(5), Uuid::nil(), Default::default());
+    let older = Command::RegisterBroker {
+        node,
+        directory,
+        incarnation: Uuid::new_v4(),
+        rack: None,
+        listeners,
+        raft: None,
+    };
+    fixture.commit(Plan { commands: vec![older], response: (), awaited: Vec::new() });
     let mark = format!("reversal.{}.0.{}", fixture.state.topic("t").unwrap().id, fixture.state.next_ids().1);
-    fixture.controller.set_has_older_node(true);
     for nodes in [&[1, 2, 4][..], &[1, 2], &[1, 2, 4]] {
         assert_eq!(alter(&mut fixture, &reassignment_request("t", 0, Some(nodes))), (0, None));
     }
