@@ -153,7 +153,7 @@ impl Driver {
                 MemberChange::AddLearner(peer) => (ConfChangeType::AddLearnerNode, peer),
                 MemberChange::Promote(peer) => (ConfChangeType::AddNode, peer),
                 MemberChange::Remove(peer) if peer == self.group_at(slot).peer => {
-                    return Err(self.transfer_to_best_voter(slot));
+                    return Err(self.transfer_to_best_voter(slot, changes));
                 }
                 MemberChange::Remove(peer) => (ConfChangeType::RemoveNode, peer),
             };
@@ -184,16 +184,16 @@ impl Driver {
         let led = self.group_at(slot);
         led.check_proposable(0)?;
         if !led.storage().configuration.voters.contains(&led.peer.0) {
-            return Err(self.transfer_to_best_voter(slot));
+            return Err(self.transfer_to_best_voter(slot, &[]));
         }
         self.propose_configuration(group, &ConfChangeV2::default()).map(drop)
     }
 
-    /// Transfers leadership to the reachable voter that has replicated the most of the log.
-    fn transfer_to_best_voter(&mut self, slot: usize) -> ProposeError {
+    /// Transfers leadership to the reachable voter that has replicated the most of the log, and that `changes` do not remove.
+    fn transfer_to_best_voter(&mut self, slot: usize, changes: &[MemberChange]) -> ProposeError {
         let group = self.group_at(slot);
         let id = group.id;
-        let transfer_target = group.transfer_target();
+        let transfer_target = group.transfer_target(changes);
         match transfer_target {
             Some(transfer_target) if self.transfer_leader(id, transfer_target) => ProposeError::Transferring,
             _ => ProposeError::ConfigurationBusy,
@@ -247,9 +247,10 @@ impl Group {
         first >= tail.first_index() && (first >= end || lag_bytes(first) <= bytes_max)
     }
 
-    fn transfer_target(&self) -> Option<PeerId> {
+    fn transfer_target(&self, changes: &[MemberChange]) -> Option<PeerId> {
         let voters = self.storage().configuration.get_voters().iter().map(|id| PeerId(*id));
-        let others = voters.filter(|voter| *voter != self.peer && !self.is_unreachable(*voter));
+        let staying = voters.filter(|voter| !changes.contains(&MemberChange::Remove(*voter)));
+        let others = staying.filter(|voter| *voter != self.peer && !self.is_unreachable(*voter));
         let matched = |peer: &PeerId| self.node.raft.prs().get(peer.0).map_or(0, |progress| progress.matched);
         others.max_by_key(|peer| (matched(peer), std::cmp::Reverse(*peer)))
     }

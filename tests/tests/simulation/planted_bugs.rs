@@ -447,19 +447,19 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 29),
-        (InternalBug::CancelledCopyCounts, 20),
+        (InternalBug::PeerIdInherited, 43),
+        (InternalBug::CancelledCopyCounts, 43),
         (InternalBug::EarlyTakeover, 4),
-        (InternalBug::LogStartsNotCompared, 17),
+        (InternalBug::LogStartsNotCompared, 32),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
     let bug = PlantedBug::Internal(InternalBug::PauseIgnored);
-    assert_planted_bug_is_detected(bug, 26, RunPlan::mistaken_for_dead);
+    assert_planted_bug_is_detected(bug, 32, RunPlan::mistaken_for_dead);
     let bug = PlantedBug::Internal(InternalBug::OutdatedSettingsApplied);
     assert_planted_bug_is_detected(bug, 1, RunPlan::lifted_retention);
     let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);
-    assert_planted_bug_is_detected(bug, 2, RunPlan::late_cancels);
+    assert_planted_bug_is_detected(bug, 3, RunPlan::late_cancels);
     let bug = PlantedBug::Internal(InternalBug::ReturnedNodeAccepted);
     assert_planted_bug_is_detected(bug, 1, RunPlan::early_returns);
     for bug in [InternalBug::DroppedReplicaAdded, InternalBug::PromotedAlone] {

@@ -319,6 +319,21 @@ fn a_leader_adds_no_replica_until_the_controller_has_confirmed_its_metadata() {
 }
 
 #[test]
+fn five_replicas_shrink_to_any_three_without_an_even_number_of_voters() {
+    let sets = (0u32..32).filter(|bits| bits.count_ones() == 3);
+    for kept in sets.map(|bits| Vec::from_iter((1..=5).filter(|node| bits >> (node - 1) & 1 == 1))) {
+        let mut cluster = Cluster::start_nodes(&Setup::default(), 5);
+        cluster.advance(3_000);
+        let group = cluster.create_topic_with_replicas(TOPIC, 1, 5, &[]);
+        reassign(&mut cluster, &kept);
+        cluster.wait_until("the partition has three replicas", |cluster| {
+            assert!(cluster.nodes.iter().all(|rig| rig.shard.context.voter_count(group) != 4), "{kept:?}");
+            are_all_partitions_on(cluster, &kept)
+        });
+    }
+}
+
+#[test]
 fn a_single_replica_does_not_depend_on_the_first_of_two_new_ones() {
     let (mut cluster, group, [source, fast]) = with_one_replica();
     let slow = cluster.wait_for_leader(RaftGroupId::METADATA);

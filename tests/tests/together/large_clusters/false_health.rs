@@ -92,10 +92,10 @@ fn a_recovery_fails_while_another_selected_partition_has_no_leader() {
 fn a_restarted_node_is_unready_while_a_voter_that_a_move_has_added_is_behind() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("added-voter", Options::five_nodes().with_proxies());
-    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
-    // The move cannot end while node 5 is down.
+    cluster.create_on_nodes("t", &[&[1, 2]], &[]);
+    // The move cannot end while node 5 is down. A third voter does not wait for it, as a fourth would.
     cluster.kill(5);
-    cluster.reassign("t", &[1, 2, 3, 4, 5]);
+    cluster.reassign("t", &[1, 2, 4, 5]);
     cluster.wait("node 4 is a voter", FORMATION_TIMEOUT, |cluster| {
         cluster.view(1).is_some_and(|view| view.topics["t"][&0].isr.contains(&4))
     });
