@@ -721,13 +721,17 @@ fn write_truncated(disk: &SimDisk, wal_write: &WalWrite) -> Result<(), WalError>
     written.map_err(|source| WalError::Io { what: "write", path: wal_write.path.clone(), source })
 }
 
+/// Returns the incarnation id of a node's process. Request ids are counted up from it, so these are far apart, as random ones
+/// would be.
+pub(crate) fn incarnation(start_count: u64) -> Uuid {
+    Uuid::from_u128(u128::from(start_count) << 40)
+}
+
 fn registration(identity: &Identity, start_count: u64) -> Broker {
     let listener = endpoint(node_number(identity.node));
     Broker {
         directory: Uuid::from_bytes(identity.directory),
-        // Request IDs are counted up from the incarnation, so keep incarnations far apart, as random ones
-        // would be.
-        incarnation: Uuid::from_u128(u128::from(start_count) << 40),
+        incarnation: incarnation(start_count),
         rack: None,
         listeners: BTreeMap::from([("PLAINTEXT".to_owned(), listener)]),
         raft: None,

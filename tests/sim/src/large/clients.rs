@@ -24,6 +24,7 @@ use super::ledger::Acknowledged;
 use super::{Stage, Theme, partitions};
 use crate::clients::records::{SentBatch, TopicPartition, decode_records};
 use crate::clients::requests::{fetch_item, group_request};
+use crate::node::incarnation;
 use crate::setup::{node_id, node_number};
 use crate::world::World;
 
@@ -84,6 +85,15 @@ impl World {
     fn produce_to(&mut self, partition: TopicPartition, view: &PartitionView) -> Option<()> {
         let (node, group) = (node_number(view.leader?.node), view.group);
         let leader = self.shard_on(node, group)?.driver().state(group)?.peer;
+        // A real node refuses connections until it has registered, which is what stops a given-up replica after a restart.
+        let (process, snapshot) =
+            (incarnation(self.nodes[node].start_count), self.nodes[node].snapshot.as_ref());
+        let is_registered = snapshot
+            .and_then(|one| one.brokers.get(&node_id(node)))
+            .is_some_and(|own| own.incarnation == process);
+        if !is_registered && self.large.ledgers.get(&group).is_some_and(|one| one.forbids_writes(leader)) {
+            return None;
+        }
         let batch = self.new_batch(partition, None);
         let item =
             ProduceItem { group, records: batch.encode(), header: HeaderTrust::Claimed, transaction: None };

@@ -46,6 +46,10 @@ impl Ledger {
         self.forbidden.insert(peer, since_us);
     }
 
+    pub(super) fn forbids_writes(&self, peer: PeerId) -> bool {
+        self.forbidden.contains_key(&peer)
+    }
+
     pub(super) fn knows_recovery(&self, peer: PeerId) -> bool {
         self.losses.contains_key(&peer)
     }
