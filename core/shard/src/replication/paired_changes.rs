@@ -3,6 +3,7 @@
 //! With a fourth voter in three racks, one rack has half of the votes. So the new replicas stay learners until all of them have
 //! caught up. Each is then promoted together with the removal of an old voter, if possible in its own rack, or together with a
 //! second learner. Such a pair passes through a joint configuration, which needs a majority of the voters before and after it.
+//! While a voter is down, two learners that have caught up do not wait for a third: five voters survive one more failure.
 //!
 //! Invariant: if the old and the new replicas each survive the loss of any rack, and are equally many, so does every step between.
 
@@ -82,11 +83,14 @@ pub(super) fn next_changes(
     let is_ready =
         |peer: &PeerId| members.iter().any(|one| one.peer == *peer && (one.is_voter || one.is_caught_up));
     let (voters, learners): (Vec<&Member<'_>>, Vec<_>) = members.iter().partition(|one| one.is_voter);
-    let (first, others) = learners.split_first().filter(|_| target.iter().all(is_ready))?;
+    if !target.iter().all(is_ready) {
+        let ready = Vec::from_iter(learners.into_iter().filter(|one| one.is_caught_up));
+        let lacks_voter = voters.iter().any(|one| !one.is_caught_up);
+        return promote_two(&ready).filter(|(_, second)| lacks_voter && second.is_some());
+    }
     let leaving = Vec::from_iter(voters.iter().filter(|one| !target.contains(&one.peer)));
     if leaving.is_empty() || learners.len() >= leaving.len() + 2 {
-        let second = others.iter().min_by_key(|other| other.rack == first.rack);
-        return Some((MemberChange::Promote(first.peer), second.map(|one| MemberChange::Promote(one.peer))));
+        return promote_two(&learners);
     }
     let pairs = learners.iter().filter_map(|new| {
         let old = leaving.iter().min_by_key(|old| (old.rack != new.rack, old.is_leader, old.is_caught_up))?;
@@ -98,6 +102,13 @@ pub(super) fn next_changes(
     let (old, new) =
         pairs.min_by_key(|(old, new)| (old.is_leader, old.is_caught_up, old.rack != new.rack))?;
     Some((MemberChange::Remove(old.peer), Some(MemberChange::Promote(new.peer))))
+}
+
+/// Returns the promotion of the first learner, and of a second one, if possible in another rack.
+fn promote_two(learners: &[&Member<'_>]) -> Option<(MemberChange, Option<MemberChange>)> {
+    let (first, others) = learners.split_first()?;
+    let second = others.iter().min_by_key(|other| other.rack == first.rack);
+    Some((MemberChange::Promote(first.peer), second.map(|one| MemberChange::Promote(one.peer))))
 }
 
 #[cfg(test)]
@@ -168,5 +179,7 @@ mod tests {
         assert_eq!(next_changes(&without(&[1, 2]), &moved), Some(pair));
         let pair = (MemberChange::Promote(PeerId(4)), Some(MemberChange::Promote(PeerId(5))));
         assert_eq!(next_changes(&members, &grown), Some(pair));
+        assert_eq!(next_changes(&without(&[2]), &[4, 5, 6].map(PeerId)), Some(pair), "a voter is down");
+        assert_eq!(next_changes(&without(&[2, 5]), &[4, 5, 6].map(PeerId)), None);
     }
 }

@@ -380,6 +380,36 @@ fn a_partition_survives_the_loss_of_a_rack_at_every_stage_of_a_move() {
     }
 }
 
+/// An old and a new replica are in the rack that is down, so the move cannot finish.
+#[test]
+fn new_replicas_that_have_caught_up_stand_in_for_a_voter_that_is_down() {
+    for failed in [1, 2, 4, 5] {
+        let racks = (1..=7).map(|node| (NodeId(node), (node % 3).to_string())).collect();
+        let mut cluster = Cluster::start_nodes(&Setup { racks, ..Setup::default() }, 7);
+        cluster.advance(3_000);
+        let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", "2")]);
+        reassign(&mut cluster, &[1, 2, 3]);
+        let acknowledged = produce_until_reassigned(&mut cluster, group, &[1, 2, 3]);
+        cluster.drop_filter = Some(Box::new(move |_, to, message| {
+            to == NodeId(6) && matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)
+        }));
+        reassign(&mut cluster, &[4, 5, 6]);
+        cluster.advance(1_000);
+        [3, 6].into_iter().for_each(|node| cluster.kill(node, true));
+        cluster.drop_filter = None;
+        cluster.advance(15_000);
+        cluster.kill(failed, true);
+        cluster.advance(10_000);
+
+        let leader = cluster.wait_for_leader(group);
+        let error = cluster.produce(leader, group, small_batch(), Acks::All).error;
+        assert_eq!(error, ErrorCode::None, "without node {failed}");
+        [3, 6, failed].into_iter().for_each(|node| cluster.restart(node));
+        let acknowledged = acknowledged + 1 + produce_until_reassigned(&mut cluster, group, &[4, 5, 6]);
+        assert_eq!(cluster.read_all(group, 0).len(), acknowledged, "without node {failed}");
+    }
+}
+
 /// Both followers have left the Raft group when the shrink is cancelled, and one of them is down.
 #[test]
 fn late_cancel_of_a_shrink_does_not_hide_the_leader_while_a_node_is_down() {
