@@ -57,6 +57,11 @@ pub(super) struct Machine {
 }
 
 impl Machine {
+    /// Returns whether it is switched off, and has no disk that may turn up again.
+    pub(super) fn is_dead(&self) -> bool {
+        self.is_off && self.unmounted.is_none()
+    }
+
     pub(super) fn new(is_spare: bool) -> Self {
         let role = if is_spare { Role::Spare } else { Role::Member };
         Self { role, is_off: is_spare, unmounted: None, hidden: None, has_returned: false, disks: 0 }
@@ -244,9 +249,7 @@ impl World {
 
     /// Unregisters a node that has lost its disk, as Kafka's tool does, although it has replicas.
     pub(super) fn unregister_dead_node(&mut self) {
-        let is_dead = |node: &usize| {
-            self.large.machines[*node].is_off && self.large.machines[*node].unmounted.is_none()
-        };
+        let is_dead = |node: &usize| self.large.machines[*node].is_dead();
         if let Some(node) = self.large.affected.iter().copied().filter(is_dead).choose(&mut self.rng) {
             self.count("dead nodes unregistered");
             self.unregister(node);
@@ -261,7 +264,6 @@ impl World {
             let machine = &mut self.large.machines[node];
             let directory = snapshot.brokers.get(&node_id(node)).map(|broker| *broker.directory.as_bytes());
             let is_registered = directory == Some(self.nodes[node].directory_id);
-            let is_dead = machine.is_off && machine.unmounted.is_none();
             let is_removed =
                 snapshot.departures.removed.iter().any(|id| *id.as_bytes() == self.nodes[node].directory_id);
             match machine.role {
@@ -269,7 +271,7 @@ impl World {
                 Role::Spare if directory.is_some() => machine.role = Role::Leaving,
                 Role::Spare => continue,
                 Role::Leaving => {}
-                Role::Member if is_dead && members > MEMBERS_MIN && self.rng.random() => {
+                Role::Member if machine.is_dead() && members > MEMBERS_MIN && self.rng.random() => {
                     machine.role = Role::Leaving
                 }
                 Role::Member if machine.is_off || machine.unmounted.is_some() => self.bring_back(node),

@@ -220,10 +220,14 @@ impl World {
         let has_thawed = |node: usize| {
             self.large.frozen.is_some_and(|(frozen, _)| frozen == node) && !self.nodes[node].is_paused
         };
-        let lost = (self.large.affected.iter())
-            .filter(|node| !self.large.machines[**node].has_returned && !has_thawed(**node));
-        let dead_nodes: Vec<i32> =
-            lost.copied().map(node_id).filter(has_replica).map(|node| node.0).collect();
+        let is_retry = self.now_us() > self.large.stage_since_us + PATIENCE_US;
+        let is_lost = |node: &usize| match &self.large.machines[*node] {
+            machine if self.large.affected.contains(node) => !machine.has_returned && !has_thawed(*node),
+            // A retired machine may have registered late, and received a replica. The controller then asks for its name too.
+            machine => is_retry && machine.role == Role::Leaving && machine.is_dead(),
+        };
+        let lost = (0..self.plan.nodes).filter(is_lost);
+        let dead_nodes: Vec<i32> = lost.map(node_id).filter(has_replica).map(|node| node.0).collect();
         if !matches!(self.large.theme, Theme::LostDisks { .. }) || dead_nodes.is_empty() {
             return;
         }
@@ -236,7 +240,6 @@ impl World {
                 .get(&NodeId(*node))
                 .is_some_and(|broker| *broker.directory.as_bytes() == directory)
         };
-        let is_retry = self.now_us() > self.large.stage_since_us + PATIENCE_US;
         let dead_nodes =
             dead_nodes.into_iter().filter(|node| !(is_unclean || is_retry && has_rejoined(node))).collect();
         self.request_recovery(dead_nodes);
