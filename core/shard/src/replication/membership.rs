@@ -33,7 +33,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
 use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::{Bug, InternalBug, is_planted};
-use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::Replication;
 use super::late_requests::{LateRequests, needs_mark};
@@ -357,6 +357,13 @@ impl Replication {
                 return;
             }
         }
+        if let Step::Change(change) = step
+            && removes_voter
+            && !is_replaced
+            && shrinks_isr_needlessly(context, group, target, [Some(change), paired_change])
+        {
+            return;
+        }
         if step == Step::Reached
             && context.is_continuing_a_copy(group)
             && !context.verify_retained_replica(group, target)
@@ -549,6 +556,29 @@ impl Replication {
 fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     context.driver.is_caught_up(group, peer)
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
+}
+
+/// Returns whether changes that reduce the replication factor would remove an in-sync replica while one that stays is out of
+/// sync. As in Kafka, they wait, because the partition might fall below `min.insync.replicas`.
+fn shrinks_isr_needlessly(
+    context: &ShardContext,
+    group: RaftGroupId,
+    target: &[Replica],
+    changes: [Option<MemberChange>; 2],
+) -> bool {
+    let (Some(view), Some(partition)) = (context.partition_view(group), context.partitions.get(&group))
+    else {
+        return false;
+    };
+    let is_in_sync = |node: NodeId| partition.in_sync.nodes().contains(&node);
+    let removes_in_sync_replica = |change: &MemberChange| match change {
+        MemberChange::Remove(peer) => context.node_of(group, *peer).is_some_and(is_in_sync),
+        _ => false,
+    };
+    target.len() < view.base.len()
+        && changes.iter().flatten().any(removes_in_sync_replica)
+        && !matches!(changes, [_, Some(MemberChange::Promote(_))])
+        && !target.iter().all(|replica| is_in_sync(replica.node))
 }
 
 fn describe_members(context: &ShardContext, group: RaftGroupId, leader: PeerId) -> Vec<Member<'_>> {

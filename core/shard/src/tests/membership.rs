@@ -334,6 +334,39 @@ fn five_replicas_shrink_to_any_three_without_an_even_number_of_voters() {
 }
 
 #[test]
+fn a_shrink_waits_for_a_replica_that_stays_but_not_for_one_that_leaves() {
+    let cases: [(&[i32], i32); 7] = [
+        (&[1, 2, 3], 3),
+        (&[1, 2, 3, 4], 3),
+        (&[2, 3], 3),
+        (&[2, 3, 6], 3),
+        (&[1, 2, 3], 5),
+        (&[1, 2, 3, 4], 5),
+        (&[2, 3, 6], 5),
+    ];
+    for (kept, down) in cases {
+        let mut cluster = Cluster::start_nodes(&Setup::default(), 6);
+        cluster.advance(3_000);
+        let required = kept.len().to_string();
+        let group = cluster.create_topic_with_replicas(TOPIC, 1, 5, &[("min.insync.replicas", &required)]);
+        reassign(&mut cluster, &[1, 2, 3, 4, 5]);
+        produce_until_reassigned(&mut cluster, group, &[1, 2, 3, 4, 5]);
+        cluster.kill(down, true);
+        cluster.advance(10_000);
+        reassign(&mut cluster, kept);
+        cluster.advance(10_000);
+
+        let (case, leader) = (format!("{kept:?} without node {down}"), cluster.wait_for_leader(group));
+        let error = cluster.produce(leader, group, small_batch(), Acks::All).error;
+        assert_eq!(error, ErrorCode::None, "{case}");
+        let voter_count = cluster[leader].shard.context.voter_count(group);
+        assert_eq!(voter_count, if kept.contains(&down) { 5 } else { kept.len() }, "{case}");
+        cluster.restart(down);
+        cluster.wait_until("the partition has shrunk", |cluster| are_all_partitions_on(cluster, kept));
+    }
+}
+
+#[test]
 fn a_single_replica_does_not_depend_on_the_first_of_two_new_ones() {
     let (mut cluster, group, [source, fast]) = with_one_replica();
     let slow = cluster.wait_for_leader(RaftGroupId::METADATA);
