@@ -558,8 +558,8 @@ fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
 }
 
-/// Returns whether changes that reduce the replication factor would remove an in-sync replica while one that stays is out of
-/// sync. As in Kafka, they wait, because the partition might fall below `min.insync.replicas`.
+/// Returns whether changes would remove an in-sync replica while one that stays is out of sync. They then wait if the partition
+/// would fall below `min.insync.replicas`, or, as in Kafka, if they reduce the replication factor.
 fn shrinks_isr_needlessly(
     context: &ShardContext,
     group: RaftGroupId,
@@ -571,14 +571,16 @@ fn shrinks_isr_needlessly(
         return false;
     };
     let is_in_sync = |node: NodeId| partition.in_sync.nodes().contains(&node);
-    let removes_in_sync_replica = |change: &MemberChange| match change {
+    let removes_in_sync_replica = |change: &&MemberChange| match change {
         MemberChange::Remove(peer) => context.node_of(group, *peer).is_some_and(is_in_sync),
         _ => false,
     };
-    target.len() < view.base.len()
-        && changes.iter().flatten().any(removes_in_sync_replica)
+    let removed_count = changes.iter().flatten().filter(removes_in_sync_replica).count();
+    let required_count = target.len().min(partition.config.min_insync_replicas as usize);
+    removed_count > 0
         && !matches!(changes, [_, Some(MemberChange::Promote(_))])
         && !target.iter().all(|replica| is_in_sync(replica.node))
+        && (target.len() < view.base.len() || partition.in_sync.count() < required_count + removed_count)
 }
 
 fn describe_members(context: &ShardContext, group: RaftGroupId, leader: PeerId) -> Vec<Member<'_>> {

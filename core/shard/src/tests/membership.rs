@@ -367,6 +367,27 @@ fn a_shrink_waits_for_a_replica_that_stays_but_not_for_one_that_leaves() {
 }
 
 #[test]
+fn a_move_keeps_a_leaving_replica_that_the_minimum_isr_needs() {
+    for target in [[2, 3, 4], [3, 4, 5]] {
+        let mut cluster = Cluster::start_nodes(&Setup::default(), 5);
+        cluster.advance(3_000);
+        let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+        reassign(&mut cluster, &[1, 2, 3]);
+        produce_until_reassigned(&mut cluster, group, &[1, 2, 3]);
+        cluster.kill(3, true);
+        cluster.advance(10_000);
+        reassign(&mut cluster, &target);
+        cluster.advance(10_000);
+
+        let leader = cluster.wait_for_leader(group);
+        let error = cluster.produce(leader, group, small_batch(), Acks::All).error;
+        assert_eq!(error, ErrorCode::None, "{target:?}");
+        cluster.restart(3);
+        cluster.wait_until("the partition has moved", |cluster| are_all_partitions_on(cluster, &target));
+    }
+}
+
+#[test]
 fn a_single_replica_does_not_depend_on_the_first_of_two_new_ones() {
     let (mut cluster, group, [source, fast]) = with_one_replica();
     let slow = cluster.wait_for_leader(RaftGroupId::METADATA);
