@@ -132,6 +132,9 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
                 after[at] = destination;
             }
         }
+        if shrink && after.iter().any(|other| view.nodes.contains_key(other)) {
+            after.retain(|other| view.nodes.contains_key(other));
+        }
         load.adjust_counts(&before, -1);
         if before.first() == Some(&node) {
             // Prefer a replica that already has the records as the next leader. The new replica becomes the

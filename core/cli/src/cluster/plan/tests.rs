@@ -199,6 +199,16 @@ fn a_drain_also_replaces_the_other_unregistered_replicas_of_a_partition() {
 }
 
 #[test]
+fn a_shrinking_drain_drops_the_unregistered_replicas_that_no_node_can_replace() {
+    for (node_count, expected) in [(3, vec![1, 2, 3]), (4, vec![1, 2, 3, 4])] {
+        let view = view_of(&vec![None; node_count], &[&[9, 8, 1, 2, 3]]);
+        let mut replicas = drain(&view, 9, true).moves[0].replicas.clone();
+        replicas.sort_unstable();
+        assert_eq!(replicas, expected);
+    }
+}
+
+#[test]
 fn a_topic_gets_as_many_replicas_as_requested() {
     let view = view_of(&[None; 3], &[&[1], &[1], &[2, 3]]);
     let moves = set_replication_factor(&view, "t", 2);
