@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use chronik_wal::types::{NodeId, PeerId, RaftIndex};
 
+/// The lag with which a follower joins the ISR although it lacks committed records. Under steady load, a distant one always does.
+const JOIN_LAG_MAX_MS: u64 = 1_000;
+
 /// The leader's record of a follower's progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Follower {
@@ -40,11 +43,15 @@ impl Follower {
     }
 
     /// Complements [`Self::update`] for a follower that is always more than one check behind, as under steady load on a slow
-    /// network. If `is_eligible`, reaching an earlier end of the log counts as being caught up at that time. Internal.
+    /// network. Reaching an earlier end of the log counts as being caught up at that time, if it is recent or if `is_eligible`.
+    /// Internal.
     #[doc(hidden)]
     pub fn track_steady_lag(&mut self, matched: RaftIndex, end: RaftIndex, now_ms: u64, is_eligible: bool) {
         let reached = self.pending_log_end.take_if(|(pending_end, _)| matched >= *pending_end);
-        self.caught_up_ms = self.caught_up_ms.max(reached.filter(|_| is_eligible).map(|(_, at_ms)| at_ms));
+        let reached_ms = reached.map(|(_, at_ms)| at_ms);
+        self.caught_up_ms = self
+            .caught_up_ms
+            .max(reached_ms.filter(|at_ms| is_eligible || now_ms <= at_ms + JOIN_LAG_MAX_MS));
         if matched < end {
             self.pending_log_end.get_or_insert((end, now_ms));
         }
@@ -99,6 +106,7 @@ mod tests {
         for lag_ms in [100, 200, 3_000, 12_000] {
             assert!((lag_ms..=2 * lag_ms).contains(&measured_lag_ms(lag_ms, true)), "{lag_ms}");
         }
+        assert!(measured_lag_ms(JOIN_LAG_MAX_MS, false) <= 2 * JOIN_LAG_MAX_MS);
         assert_eq!(measured_lag_ms(3_000, false), 60_000);
     }
 }

@@ -135,7 +135,7 @@ impl Replication {
             let is_reachable = node.is_some_and(|node| node == local_node || nodes_up.contains(&node));
             if is_reachable {
                 follower.update(member.matched, last_index, now_ms);
-                // As in Kafka, a follower joins the ISR only with every committed record.
+                // A follower that is far behind joins the ISR only with every committed record.
                 let is_eligible =
                     member.matched >= commit || node.is_some_and(|node| in_sync.nodes.contains(&node));
                 follower.track_steady_lag(member.matched, last_index, now_ms, is_eligible);

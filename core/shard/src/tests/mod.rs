@@ -10,6 +10,7 @@ mod congestion;
 mod controller;
 mod creation;
 mod deletions;
+mod distant_replica;
 mod elections;
 mod failover;
 mod fetch;

@@ -1,0 +1,85 @@
+//! Tests of a healthy replica behind a slow network. Under steady load, it never has every committed record.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::membership::{partition_view, reassign};
+use super::*;
+use crate::Event;
+use crate::message::*;
+
+const DISTANT: i32 = 4;
+const PRODUCE_EVERY_MS: u64 = 10;
+
+/// Starts four nodes, and a partition on `replicas` that requires `min_isr` of them.
+fn start(replicas: &[i32], min_isr: &str) -> (Cluster, RaftGroupId) {
+    let mut cluster = Cluster::start_nodes(&Setup::default(), 4);
+    cluster.advance(3_000);
+    let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", min_isr)]);
+    reassign(&mut cluster, replicas);
+    cluster.advance(5_000);
+    assert!(!partition_view(&cluster).is_reassigning());
+    (cluster, group)
+}
+
+fn is_delayed(group: RaftGroupId, from: NodeId, message: &PeerMessage) -> bool {
+    from.0 == DISTANT && matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)
+}
+
+/// Produces for 10 s, while the distant node's messages about the partition take `delay_ms`. Calls `check` before each record.
+fn produce_steadily(cluster: &mut Cluster, group: RaftGroupId, delay_ms: u64, check: impl Fn(&Cluster, i32)) {
+    let held = Rc::new(RefCell::new(Vec::new()));
+    let sink = Rc::clone(&held);
+    cluster.drop_filter = Some(Box::new(move |from, to, message| {
+        let is_held = is_delayed(group, from, message);
+        sink.borrow_mut().extend(is_held.then(|| (to, message.clone())));
+        is_held
+    }));
+    let mut in_transit = VecDeque::new();
+    for now_ms in (0..10_000).step_by(PRODUCE_EVERY_MS as usize) {
+        in_transit.extend(held.take().into_iter().map(|message| (now_ms + delay_ms, message)));
+        for _ in 0..in_transit.partition_point(|(due_ms, _)| *due_ms <= now_ms) {
+            let (_, (to, message)) = in_transit.pop_front().expect("the message is due");
+            cluster[to.0].handle(Event::Peer { from: NodeId(DISTANT), message });
+        }
+        if let Some(leader) = cluster.current_leader(group) {
+            check(cluster, leader);
+            cluster.send_produce(leader, group, small_batch(), Acks::Leader);
+        }
+        cluster.advance(PRODUCE_EVERY_MS);
+    }
+}
+
+#[test]
+fn a_distant_replica_returns_to_the_isr_under_steady_load() {
+    for (delay_ms, returns) in [(150, true), (700, true), (3_000, false)] {
+        let (mut cluster, group) = start(&[1, 2, DISTANT], "2");
+        cluster.kill(DISTANT, true);
+        cluster.advance(10_000);
+        let leader = cluster.wait_for_leader(group);
+        assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::None);
+        cluster.restart(DISTANT);
+        produce_steadily(&mut cluster, group, delay_ms, |_, _| {});
+        assert_eq!(cluster.isr(leader, group).contains(&DISTANT), returns, "{delay_ms} ms");
+    }
+}
+
+#[test]
+fn a_move_to_a_distant_replica_completes_under_steady_load_and_keeps_the_minimum_isr() {
+    let cases: [(&[i32], usize); 3] = [(&[1, DISTANT], 2), (&[1, 2, DISTANT], 2), (&[1, 2, DISTANT], 3)];
+    for (target, min_isr) in cases {
+        let (mut cluster, group) = start(&[1, 2, 3], &min_isr.to_string());
+        // Otherwise the move would be over before the load begins.
+        cluster.drop_filter = Some(Box::new(move |from, _, message| is_delayed(group, from, message)));
+        reassign(&mut cluster, target);
+        produce_steadily(&mut cluster, group, 200, |cluster, leader| {
+            let isr = cluster.isr(leader, group);
+            assert!(isr.len() >= min_isr, "{target:?} has the ISR {isr:?}");
+        });
+        assert!(!partition_view(&cluster).is_reassigning(), "{target:?}");
+    }
+}
