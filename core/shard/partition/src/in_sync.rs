@@ -56,6 +56,13 @@ impl Follower {
             self.pending_log_end.get_or_insert((end, now_ms));
         }
     }
+
+    /// Returns whether the lag is short enough to join the ISR. A steady lag is measured as up to twice its length. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keeps_pace(&self, now_ms: u64) -> bool {
+        self.caught_up_ms.is_some_and(|at_ms| now_ms <= at_ms + 2 * JOIN_LAG_MAX_MS)
+    }
 }
 
 /// The ISR of one partition; empty unless this replica is the leader.

@@ -43,6 +43,17 @@ pub(crate) fn is_isr_inherited(view: &PartitionView, term: Term) -> bool {
     view.leader.and_then(|leader| leader.epoch.term()).is_some_and(|known| known.0 + 1 >= term.0)
 }
 
+/// Returns whether a member is a learner that would not join the ISR if it became a voter now. On a slow link, even a few entries
+/// are many seconds of lag, for which commits would then wait.
+pub(super) fn is_slow_learner(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
+    let commit = context.driver.commit(group).unwrap_or_default();
+    let follower =
+        context.partitions.get(&group).and_then(|partition| partition.in_sync.followers.get(&peer));
+    let lags = |member: &MemberProgress| member.peer == peer && !member.is_voter && member.matched < commit;
+    context.driver.progress(group).iter().any(lags)
+        && !follower.is_some_and(|follower| follower.keeps_pace(context.now.mono_ms))
+}
+
 impl Replication {
     /// Initializes the ISR when this replica becomes leader. It keeps the reachable members of the previous leader's ISR.
     /// Every other follower must catch up first, unless the log has never had a record.

@@ -36,6 +36,7 @@ use chronik_wal::planted::{Bug, InternalBug, is_planted};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::Replication;
+use super::in_sync::is_slow_learner;
 use super::late_requests::{LateRequests, needs_mark};
 use super::paired_changes::{Member, holds_learners, is_waiting_learner, next_changes, second_removal};
 use crate::Timer;
@@ -555,6 +556,7 @@ impl Replication {
 /// Returns whether a membership change may count on a member: it is caught up, and no empty directory may have replaced it.
 fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     context.driver.is_caught_up(group, peer)
+        && !is_slow_learner(context, group, peer)
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
 }
 

@@ -12,12 +12,13 @@ use super::*;
 use crate::Event;
 use crate::message::*;
 
+/// The first of the two distant nodes.
 const DISTANT: i32 = 4;
 const PRODUCE_EVERY_MS: u64 = 10;
 
-/// Starts four nodes, and a partition on `replicas` that requires `min_isr` of them.
+/// Starts five nodes, and a partition on `replicas` that requires `min_isr` of them.
 fn start(replicas: &[i32], min_isr: &str) -> (Cluster, RaftGroupId) {
-    let mut cluster = Cluster::start_nodes(&Setup::default(), 4);
+    let mut cluster = Cluster::start_nodes(&Setup::default(), 5);
     cluster.advance(3_000);
     let group = cluster.create_topic(TOPIC, 1, &[("min.insync.replicas", min_isr)]);
     reassign(&mut cluster, replicas);
@@ -27,24 +28,24 @@ fn start(replicas: &[i32], min_isr: &str) -> (Cluster, RaftGroupId) {
 }
 
 fn is_delayed(group: RaftGroupId, from: NodeId, message: &PeerMessage) -> bool {
-    from.0 == DISTANT && matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)
+    from.0 >= DISTANT && matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)
 }
 
-/// Produces for 10 s, while the distant node's messages about the partition take `delay_ms`. Calls `check` before each record.
+/// Produces for 20 s, while the distant nodes' messages about the partition take `delay_ms`. Calls `check` before each record.
 fn produce_steadily(cluster: &mut Cluster, group: RaftGroupId, delay_ms: u64, check: impl Fn(&Cluster, i32)) {
     let held = Rc::new(RefCell::new(Vec::new()));
     let sink = Rc::clone(&held);
     cluster.drop_filter = Some(Box::new(move |from, to, message| {
         let is_held = is_delayed(group, from, message);
-        sink.borrow_mut().extend(is_held.then(|| (to, message.clone())));
+        sink.borrow_mut().extend(is_held.then(|| (from, to, message.clone())));
         is_held
     }));
     let mut in_transit = VecDeque::new();
-    for now_ms in (0..10_000).step_by(PRODUCE_EVERY_MS as usize) {
+    for now_ms in (0..20_000).step_by(PRODUCE_EVERY_MS as usize) {
         in_transit.extend(held.take().into_iter().map(|message| (now_ms + delay_ms, message)));
         for _ in 0..in_transit.partition_point(|(due_ms, _)| *due_ms <= now_ms) {
-            let (_, (to, message)) = in_transit.pop_front().expect("the message is due");
-            cluster[to.0].handle(Event::Peer { from: NodeId(DISTANT), message });
+            let (_, (from, to, message)) = in_transit.pop_front().expect("the message is due");
+            cluster[to.0].handle(Event::Peer { from, message });
         }
         if let Some(leader) = cluster.current_leader(group) {
             check(cluster, leader);
@@ -81,5 +82,27 @@ fn a_move_to_a_distant_replica_completes_under_steady_load_and_keeps_the_minimum
             assert!(isr.len() >= min_isr, "{target:?} has the ISR {isr:?}");
         });
         assert!(!partition_view(&cluster).is_reassigning(), "{target:?}");
+    }
+}
+
+#[test]
+fn a_move_waits_for_a_new_replica_that_is_seconds_behind() {
+    let cases: [(&[i32], &[i32], usize); 5] = [
+        (&[1, 2, 3], &[1, 2, 4], 3),
+        (&[1, 2, 3], &[1, 4, 5], 2),
+        (&[1, 2, 3], &[1, 2, 3, 4, 5], 3),
+        (&[1, 2], &[1, 4], 2),
+        (&[1], &[1, 4], 1),
+    ];
+    for (replicas, target, min_isr) in cases {
+        let (mut cluster, group) = start(replicas, &min_isr.to_string());
+        cluster.drop_filter = Some(Box::new(move |from, _, message| is_delayed(group, from, message)));
+        reassign(&mut cluster, target);
+        produce_steadily(&mut cluster, group, 2_000, |cluster, leader| {
+            assert_eq!(cluster.isr(leader, group).len(), replicas.len(), "{target:?}");
+            assert_eq!(cluster[leader].shard.context.voter_count(group), replicas.len(), "{target:?}");
+        });
+        cluster.drop_filter = None;
+        cluster.wait_until("the partition has moved", |cluster| !partition_view(cluster).is_reassigning());
     }
 }
