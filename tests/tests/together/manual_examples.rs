@@ -8,6 +8,7 @@ use chronik_tests::broker::{Broker, server_binary};
 use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::documents::Page;
 use chronik_tests::lock;
+use chronik_tests::process::eventually;
 use chronik_tests::records::batch;
 use chronik_tests::topics::create;
 
@@ -36,6 +37,9 @@ fn repair_reports_a_missing_segment() {
     for _ in 0..5 {
         connection.produce("orders", 0, batch(&vec!["x".repeat(600); 1_000])).unwrap();
     }
+    // Until then, the next start could write the first segment again from the WAL.
+    let last_segment = broker.first_segment("orders", 0).with_file_name("00000000000000004000.log");
+    eventually("every segment is written", FORMATION_TIMEOUT, || last_segment.exists());
     broker.stop_cleanly();
     fs::remove_file(broker.first_segment("orders", 0)).unwrap();
     let output = Command::new(server_binary())
