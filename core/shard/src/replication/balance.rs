@@ -17,7 +17,7 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::Replication;
-use super::leader_transfer::TRANSFERS_MAX;
+use super::leader_transfer::{TRANSFERS_MAX, can_take_over};
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::fitness::{Impairment, NodeHealth};
@@ -33,11 +33,6 @@ const LEADER_TENURE_MIN_MS: u64 = 5_000;
 
 /// Time after which a node that accepts no clients yet gives up its leaderships. An ordinary start takes less.
 const STARTING_MS: u64 = 2_000;
-
-/// A follower counts as caught up if it had the whole log at most this long ago. ISR membership is not
-/// enough, because it allows a lag of 30 seconds. A transfer to a follower with such a lag would block
-/// producers and then fail.
-const FOLLOWER_LAG_MAX_MS: u64 = 500;
 
 /// A partition is flapping if its leadership returns to this replica within this time after a transfer.
 const FLAP_WINDOW_MS: u64 = 15_000;
@@ -242,13 +237,7 @@ impl Replication {
         else {
             return;
         };
-        let follower =
-            context.partitions.get(&group).and_then(|partition| partition.in_sync.followers.get(&peer));
-        let recent_ms = context.limits.timing.scaled(FOLLOWER_LAG_MAX_MS);
-        let has_caught_up = follower
-            .and_then(|follower| follower.caught_up_ms)
-            .is_some_and(|at_ms| now_ms <= at_ms + recent_ms);
-        if has_caught_up && context.driver.transfer_leader(group, peer) {
+        if can_take_over(context, group, peer) && context.driver.transfer_leader(group, peer) {
             tracing::debug!(group = group.0, to = node.0, "returning leadership to the preferred replica");
             self.balance.attempts.insert(group, TransferAttempt { at_ms: now_ms, flap_count });
             self.balance.in_progress.insert(group);

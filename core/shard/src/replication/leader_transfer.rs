@@ -31,6 +31,21 @@ const SHUTDOWN_CHECK_INTERVAL_MS: u64 = 5;
 /// Timeout of a requested transfer: two election timeouts.
 const TRANSFER_TIMEOUT_MS: u64 = 1_200;
 
+/// A follower can take over if it had the whole log at most this long ago. ISR membership is not
+/// enough, because it allows a lag of 30 seconds. A transfer to a follower with such a lag would block
+/// producers and then fail.
+const FOLLOWER_LAG_MAX_MS: u64 = 500;
+
+/// Returns whether a follower is close enough for a transfer that is not urgent. The caller has just refreshed the ISR.
+pub(super) fn can_take_over(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
+    let follower =
+        context.partitions.get(&group).and_then(|partition| partition.in_sync.followers.get(&peer));
+    let recent_ms = context.limits.timing.scaled(FOLLOWER_LAG_MAX_MS);
+    follower
+        .and_then(|follower| follower.caught_up_ms)
+        .is_some_and(|at_ms| context.now.mono_ms <= at_ms + recent_ms)
+}
+
 /// A requested transfer in progress.
 #[derive(Clone, Copy, Debug)]
 struct RequestedTransfer {
@@ -92,7 +107,7 @@ impl Replication {
     }
 
     fn begin_requested_transfer(
-        &self,
+        &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
         to: Option<NodeId>,
@@ -108,10 +123,12 @@ impl Replication {
         if node == context.node {
             return Err(ErrorCode::ElectionNotNeeded);
         }
+        self.refresh_isr(context, group);
         let transferee =
             self.eligible_transferees(context, group).into_iter().find(|(transferee, _)| *transferee == node);
         let (_, peer) = transferee.ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
-        let is_in_progress = context.driver.transfer_leader(group, peer);
+        let is_in_progress =
+            can_take_over(context, group, peer) && context.driver.transfer_leader(group, peer);
         is_in_progress.then_some(peer).ok_or(ErrorCode::PreferredLeaderNotAvailable)
     }
 

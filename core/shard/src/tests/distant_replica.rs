@@ -106,3 +106,16 @@ fn a_move_waits_for_a_new_replica_that_is_seconds_behind() {
         cluster.wait_until("the partition has moved", |cluster| !partition_view(cluster).is_reassigning());
     }
 }
+
+#[test]
+fn leadership_is_not_transferred_on_request_to_an_in_sync_replica_that_is_seconds_behind() {
+    let (mut cluster, group) = start(&[1, 2, DISTANT], "2");
+    cluster.wait_until("the preferred replica leads", |cluster| cluster.current_leader(group) == Some(1));
+    produce_steadily(&mut cluster, group, 2_000, |_, _| {});
+    assert!(cluster.isr(1, group).contains(&DISTANT));
+    let before_ms = cluster.now.mono_ms;
+    let reply = cluster.call(1, Request::TransferLeader { group, to: Some(NodeId(DISTANT)) });
+    assert!(matches!(reply, Reply::Transferred(Err(ErrorCode::PreferredLeaderNotAvailable))), "{reply:?}");
+    assert_eq!(cluster.produce(1, group, small_batch(), Acks::All).error, ErrorCode::None);
+    assert!(cluster.now.mono_ms < before_ms + 100, "no producer has waited for a transfer");
+}
