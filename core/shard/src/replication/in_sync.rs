@@ -19,6 +19,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, Term};
 
 use super::Replication;
+use super::urgency::Urgency;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::message::LeaderEvent;
@@ -44,13 +45,14 @@ pub(crate) fn is_isr_inherited(view: &PartitionView, term: Term) -> bool {
 }
 
 /// Returns whether a member is a learner that would not join the ISR if it became a voter now. On a slow link, even a few entries
-/// are many seconds of lag, for which commits would then wait.
+/// are many seconds of lag, for which commits would then wait. That does not matter if clients already wait for the learner.
 pub(super) fn is_slow_learner(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     let commit = context.driver.commit(group).unwrap_or_default();
     let follower =
         context.partitions.get(&group).and_then(|partition| partition.in_sync.followers.get(&peer));
     let lags = |member: &MemberProgress| member.peer == peer && !member.is_voter && member.matched < commit;
     context.driver.progress(group).iter().any(lags)
+        && context.urgency(group) == Urgency::Move
         && !follower.is_some_and(|follower| follower.keeps_pace(context.now.mono_ms))
 }
 

@@ -257,11 +257,15 @@ impl Replication {
     }
 
     /// Returns the number of a Raft group's learners that are catching up. A learner on an unreachable node
-    /// is not counted, because it costs nothing and must not delay others. Nor is one that only waits for the other learners.
+    /// is not counted, because it costs nothing and must not delay others. Nor is one that only waits for the other learners, or
+    /// that has copied the log and only lags because of a slow link.
     fn catching_up_count(&self, context: &ShardContext, group: RaftGroupId) -> usize {
         let Some(configuration) = context.driver.configuration(group) else { return 0 };
         let learners = configuration.get_learners().iter().copied().map(PeerId);
-        let is_waiting = |learner| is_waiting_learner(context, group, learner);
+        let is_waiting = |learner| {
+            is_waiting_learner(context, group, learner)
+                || context.driver.is_caught_up(group, learner) && is_slow_learner(context, group, learner)
+        };
         learners
             .filter(|learner| context.reachable_node(group, *learner).is_some() && !is_waiting(*learner))
             .count()
@@ -361,7 +365,9 @@ impl Replication {
         if let Step::Change(change) = step
             && removes_voter
             && !is_replaced
-            && shrinks_isr_needlessly(context, group, target, [Some(change), paired_change])
+            && (shrinks_isr_needlessly(context, group, target, [Some(change), paired_change])
+                || incomplete.is_none()
+                    && drops_needed_replica(context, group, target, [Some(change), paired_change]))
         {
             return;
         }
@@ -583,6 +589,31 @@ fn shrinks_isr_needlessly(
         && !matches!(changes, [_, Some(MemberChange::Promote(_))])
         && !target.iter().all(|replica| is_in_sync(replica.node))
         && (target.len() < view.base.len() || partition.in_sync.count() < required_count + removed_count)
+}
+
+/// Returns whether a shrink would remove a replica that may return, as after a restart, while too few of those that stay are in
+/// sync for `min.insync.replicas`.
+fn drops_needed_replica(
+    context: &ShardContext,
+    group: RaftGroupId,
+    target: &[Replica],
+    changes: [Option<MemberChange>; 2],
+) -> bool {
+    let (Some(view), Some(partition)) = (context.partition_view(group), context.partitions.get(&group))
+    else {
+        return false;
+    };
+    let may_return = |change: &MemberChange| match change {
+        MemberChange::Remove(peer) => {
+            context.node_of(group, *peer).is_some_and(|node| context.snapshot.brokers.contains_key(&node))
+        }
+        _ => false,
+    };
+    let in_sync_count = target.iter().filter(|one| partition.in_sync.nodes().contains(&one.node)).count();
+    target.len() < view.base.len()
+        && in_sync_count < target.len().min(partition.config.min_insync_replicas as usize)
+        && !matches!(changes, [_, Some(MemberChange::Promote(_))])
+        && changes.iter().flatten().any(may_return)
 }
 
 fn describe_members(context: &ShardContext, group: RaftGroupId, leader: PeerId) -> Vec<Member<'_>> {

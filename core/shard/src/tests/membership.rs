@@ -367,6 +367,34 @@ fn a_shrink_waits_for_a_replica_that_stays_but_not_for_one_that_leaves() {
 }
 
 #[test]
+fn a_waiting_shrink_keeps_a_restarting_replica_only_if_the_minimum_isr_needs_it() {
+    for (min_isr, voter_count) in [("4", 5), ("3", 4)] {
+        let mut cluster = Cluster::start_nodes(&Setup::default(), 5);
+        cluster.advance(3_000);
+        let group = cluster.create_topic_with_replicas(TOPIC, 1, 5, &[("min.insync.replicas", min_isr)]);
+        cluster.wait_for_leader(group);
+        cluster.kill(3, true);
+        cluster.advance(10_000);
+        reassign(&mut cluster, &[1, 2, 3, 4]);
+        cluster.kill(5, true);
+        cluster.advance(10_000);
+        cluster.restart(5);
+        cluster.advance(10_000);
+
+        let leader = cluster.wait_for_leader(group);
+        assert_eq!(
+            cluster.produce(leader, group, small_batch(), Acks::All).error,
+            ErrorCode::None,
+            "{min_isr}"
+        );
+        assert_eq!(cluster[leader].shard.context.voter_count(group), voter_count);
+        cluster.restart(3);
+        cluster
+            .wait_until("the partition has shrunk", |cluster| are_all_partitions_on(cluster, &[1, 2, 3, 4]));
+    }
+}
+
+#[test]
 fn a_move_keeps_a_leaving_replica_that_the_minimum_isr_needs() {
     for target in [[2, 3, 4], [3, 4, 5]] {
         let mut cluster = Cluster::start_nodes(&Setup::default(), 5);
