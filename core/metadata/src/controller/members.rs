@@ -2,9 +2,7 @@
 //! replicas that lost their log, and adding replicas to internal topics as the cluster grows.
 //! Client-requested changes are in `reassign/mod.rs`.
 
-use std::collections::BTreeSet;
-
-use chronik_wal_format::types::{NodeId, PeerId};
+use chronik_wal_format::types::PeerId;
 use uuid::Uuid;
 
 use super::{Controller, Plan};
@@ -144,17 +142,20 @@ impl Controller {
                     continue;
                 }
                 let mut replicas = partition.replicas.to_vec();
-                let current_nodes: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
                 let order = rack_interleaved_brokers
                     .iter()
                     .cycle()
                     .skip(partition_index as usize)
                     .take(rack_interleaved_brokers.len());
-                for node in order
-                    .map(|candidate| candidate.node)
-                    .filter(|node| !current_nodes.contains(node))
-                    .take(missing_replicas)
-                {
+                for _ in 0..missing_replicas {
+                    let unused =
+                        order.clone().filter(|one| replicas.iter().all(|other| other.node != one.node));
+                    let count_in_rack = |one: &&&Candidate| {
+                        let brokers =
+                            replicas.iter().filter_map(|other| self.speculative.brokers().get(&other.node));
+                        brokers.filter(|broker| broker.rack == one.rack).count()
+                    };
+                    let Some(node) = unused.min_by_key(count_in_rack).map(|one| one.node) else { break };
                     replicas.push(Replica { node, peer: PeerId(peer) });
                     peer += 1;
                 }

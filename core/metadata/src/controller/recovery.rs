@@ -619,18 +619,22 @@ impl<'a> Substitutes<'a> {
         Self { state, live_nodes, replica_counts }
     }
 
-    /// Prefers the node of the surviving copy, then a new rack, then few replicas. A registered node for which there is
+    /// Prefers the node of the surviving copy, then the emptiest rack, then few replicas. A registered node for which there is
     /// no substitute keeps its place, so that the replication factor stays.
     fn replace_missing(&mut self, wanted: &[NodeId], survivor: Option<NodeId>) -> Vec<NodeId> {
         let brokers = self.state.brokers();
         let rack = |node: &NodeId| brokers.get(node).and_then(|broker| broker.rack.as_deref());
         let mut nodes = wanted.to_vec();
         for position in (0..wanted.len()).filter(|position| !self.live_nodes.contains(&wanted[*position])) {
-            let has_rack = |node: &NodeId| {
-                nodes.iter().any(|other| self.live_nodes.contains(other) && rack(other) == rack(node))
+            let count_in_rack = |node: &NodeId| {
+                nodes
+                    .iter()
+                    .filter(|other| self.live_nodes.contains(other) && rack(other) == rack(node))
+                    .count()
             };
             let unused = self.replica_counts.iter().filter(|(node, _)| !nodes.contains(node));
-            let best = unused.min_by_key(|(node, count)| (Some(**node) != survivor, has_rack(node), **count));
+            let best =
+                unused.min_by_key(|(node, count)| (Some(**node) != survivor, count_in_rack(node), **count));
             if let Some(node) = best.map(|(node, _)| *node) {
                 nodes[position] = node;
                 self.replica_counts.entry(node).and_modify(|count| *count += 1);

@@ -6,10 +6,10 @@
 //! partitions of the whole cluster, so that many small topics are balanced too. A hot broker or shard gets about half
 //! of its share, and a full disk gets only the replicas that the replication factor or the racks require.
 //!
-//! Invariants: replicas are in different racks as long as unused racks remain, and Raft group ids only
+//! Invariants: each replica goes to a rack with the fewest of the partition's replicas, and Raft group ids only
 //! increase.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chronik_wal_format::layout::shard_of;
@@ -191,23 +191,20 @@ impl Assigner {
             )
         })?;
         let mut chosen = vec![leader.node];
-        let mut racks = BTreeSet::from([leader.rack.as_deref()]);
+        let mut racks = vec![leader.rack.as_deref()];
         while chosen.len() < count {
             let pool = if chosen.len() < live.len() { live } else { offline };
             let remaining = pool.iter().filter(|candidate| !chosen.contains(&candidate.node));
-            if remaining.clone().all(|candidate| racks.contains(&candidate.rack.as_deref())) {
-                racks.clear();
-            }
             let follower = remaining.min_by_key(|candidate| {
                 let (topic, cluster) = counts(candidate.node);
                 (
-                    racks.contains(&candidate.rack.as_deref()),
+                    racks.iter().filter(|rack| **rack == candidate.rack.as_deref()).count(),
                     full_nodes.contains(&candidate.node),
                     topic.replicas,
                     cluster.replicas,
                 )
             })?;
-            racks.insert(follower.rack.as_deref());
+            racks.push(follower.rack.as_deref());
             chosen.push(follower.node);
         }
         // Vary the second replica, so that when a broker fails, the leadership of its partitions is spread

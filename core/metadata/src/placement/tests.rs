@@ -1,5 +1,7 @@
 //! Tests that new partitions are balanced over brokers, shards and racks.
 
+use std::collections::BTreeSet;
+
 use chronik_wal_format::types::PeerId;
 use proptest::prelude::*;
 
@@ -156,4 +158,14 @@ fn new_partitions_avoid_full_disks_and_hot_nodes_and_shards() {
         (3, [3, 4, 2].map(NodeId).into())
     );
     assert!(assigner.choose_brokers(&candidates.each_ref(), &[], 4).is_some());
+}
+
+#[test]
+fn brokers_that_are_down_are_chosen_by_rack_too() {
+    let cluster = Cluster::new(&[1; 7], 3);
+    let brokers = |nodes: [usize; 3]| nodes.map(|node| &cluster.brokers[node - 1]);
+    let assigner = Assigner::new(cluster.load.clone(), std::iter::empty(), NodeId(1));
+    let mut chosen = assigner.choose_brokers(&brokers([1, 4, 2]), &brokers([7, 3, 6]), 5).unwrap();
+    chosen.sort_unstable();
+    assert_eq!(chosen, [1, 2, 3, 4, 6].map(NodeId));
 }

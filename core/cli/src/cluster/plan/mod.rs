@@ -1,14 +1,16 @@
 //! Plans replica and leader moves from a [`View`]. Pure.
 //!
 //! A plan is a list of new replica lists, each with the preferred leader first. Partitions not in the plan
-//! are unchanged. A new replica goes to the broker with the fewest replicas, in a different rack from the
-//! remaining replicas if possible.
+//! are unchanged. A new replica goes to the rack with the fewest of the partition's replicas, and there to the broker with the
+//! fewest replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) use self::racks::exposed_to_a_rack;
 use super::layout::ShardLayout;
 use super::view::{Partition, View};
 
+mod racks;
 mod shards;
 
 /// The new replicas of one partition.
@@ -81,12 +83,11 @@ impl NodeLoad {
         !replicas.contains(&to) && (same_rack(&from) || !replicas.iter().any(same_rack))
     }
 
-    /// Returns the best node for a new replica of a partition whose other replicas are on `others`. Prefers a
-    /// node in a different rack, and then the node with the fewest replicas.
+    /// Returns the best node for a new replica of a partition whose other replicas are on `others`. Prefers the rack with
+    /// the fewest of them, and then the node with the fewest replicas.
     fn least_loaded(&self, others: &[i32]) -> Option<i32> {
-        let used_racks: BTreeSet<Option<&str>> = others.iter().map(|node| self.rack(*node)).collect();
         let candidates = self.replicas.iter().filter(|(node, _)| !others.contains(node));
-        let key = |node: &i32, count: usize| (used_racks.contains(&self.rack(*node)), count, *node);
+        let key = |node: &i32, count: usize| (self.rack_mate_count(others, *node), count, *node);
         candidates.map(|(node, count)| key(node, *count)).min().map(|(_, _, node)| node)
     }
 
@@ -148,9 +149,9 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
     drain
 }
 
-/// Balances replicas, then preferred leaders, over the nodes that are up. The plan is empty if the cluster is
-/// already balanced, which means that the counts of any two nodes differ by at most one, as far as the racks
-/// allow.
+/// Spreads each partition over the racks, and balances replicas, then preferred leaders, over the nodes that are up. The plan is
+/// empty if the cluster is already balanced, which means that the counts of any two nodes differ by at most one, as far as the
+/// racks allow.
 #[must_use]
 pub fn rebalance(view: &View) -> Vec<Move> {
     rebalance_shards(view, &ShardLayout::default())
@@ -162,6 +163,7 @@ pub(super) fn rebalance_shards(view: &View, layout: &ShardLayout) -> Vec<Move> {
     let nodes = view.eligible();
     let mut load = NodeLoad::from_view(view, &nodes);
     let mut assignments: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
+    assignments.iter_mut().for_each(|replicas| load.spread_over_racks(replicas));
     // Balancing the shards can make a further move between nodes possible, so the two kinds of move
     // alternate. No move makes the nodes less balanced, so both loops terminate.
     balance_replicas(&mut load, &mut assignments);
@@ -260,8 +262,8 @@ fn unbalanced_pairs(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
 }
 
 /// Plans setting the replication factor of a topic to `replicas`, keeping the preferred leader first. When
-/// shrinking, out-of-sync replicas are removed first, then followers from the end of the list. If the partition has a
-/// leader, replicas on unregistered nodes are replaced.
+/// shrinking, out-of-sync replicas are removed first, then followers in the fullest rack, from the end of the list. If the
+/// partition has a leader, replicas on unregistered nodes are replaced.
 #[must_use]
 pub fn set_replication_factor(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
     let mut load = NodeLoad::from_view(view, &view.eligible());
@@ -273,9 +275,11 @@ pub fn set_replication_factor(view: &View, topic: &str, replicas: usize) -> Vec<
             partition.leader.is_none_or(|leader| leader == *node) || view.nodes.contains_key(node)
         });
         while after.len() > replicas.max(1) {
-            let out_of_sync_index = after.iter().rposition(|node| !partition.in_sync.contains(node));
-            let last_follower = || after.iter().rposition(|node| partition.leader != Some(*node));
-            let Some(removed_index) = out_of_sync_index.or_else(last_follower) else { break };
+            let order = |node: i32| {
+                let is_follower = partition.leader != Some(node);
+                (!partition.in_sync.contains(&node), is_follower, load.rack_mate_count(&after, node))
+            };
+            let Some(removed_index) = (0..after.len()).max_by_key(|at| order(after[*at])) else { break };
             after.remove(removed_index);
         }
         while after.len() < replicas

@@ -228,3 +228,44 @@ fn a_topic_gets_as_many_replicas_as_requested() {
     assert_eq!(moves[1].replicas, [1, 3], "the leader stays");
     assert_eq!(set_replication_factor(&view, "t", 0)[0].replicas.len(), 1, "at least one replica remains");
 }
+
+/// Builds a view with one node for each letter, which is its rack.
+fn view_in_racks(racks: &str, partitions: &[&[i32]]) -> View {
+    view_of(&Vec::from_iter((0..racks.len()).map(|at| Some(&racks[at..=at]))), partitions)
+}
+
+/// Returns the largest number of one partition's replicas in one rack.
+fn most_per_rack(view: &View) -> usize {
+    let count = |replicas: &[i32], node: &i32| {
+        replicas.iter().filter(|other| view.nodes[other].rack == view.nodes[node].rack).count()
+    };
+    let partitions = view.partitions.iter().map(|partition| &partition.replicas);
+    partitions.flat_map(|replicas| replicas.iter().map(|node| count(replicas, node))).max().unwrap()
+}
+
+#[test]
+fn every_plan_leaves_a_majority_outside_each_rack() {
+    for racks in ["abcab", "abcabc", "aaabbcc", "aaaabbcc", "abcabcabc"] {
+        let singles = Vec::from_iter((1..=racks.len() as i32).cycle().take(24).map(|node| [node]));
+        let mut view = view_in_racks(racks, &Vec::from_iter(singles.iter().map(|one| &one[..])));
+        for (replicas, expected) in [(3, 1), (5, 2), (3, 1), (2, 1), (5, 2)] {
+            view = apply_moves(&view, &set_replication_factor(&view, "t", replicas));
+            assert_eq!(most_per_rack(&view), expected, "{racks} with {replicas} replicas");
+            assert_eq!(exposed_to_a_rack(&view).count(), 0);
+        }
+        assert_eq!(most_per_rack(&apply_moves(&view, &rebalance(&view))), 2, "{racks}");
+        assert_eq!(most_per_rack(&apply_moves(&view, &drain(&view, 1, true).moves)), 2, "{racks}");
+    }
+}
+
+#[test]
+fn a_rebalance_spreads_the_replicas_that_share_a_rack() {
+    let mut view = view_in_racks("abcaba", &[&[1, 4, 2], &[1, 4, 6], &[2, 5], &[1, 2, 3], &[1]]);
+    assert_eq!(Vec::from_iter(exposed_to_a_rack(&view).map(|partition| partition.index)), [0, 1, 2]);
+    let spread = apply_moves(&view, &rebalance(&view));
+    assert_eq!((most_per_rack(&spread), exposed_to_a_rack(&spread).count()), (1, 0));
+    assert_eq!(rebalance(&spread), []);
+
+    view.nodes.get_mut(&3).unwrap().is_up = false;
+    assert_eq!(Vec::from_iter(exposed_to_a_rack(&view).map(|partition| partition.index)), [1, 2]);
+}

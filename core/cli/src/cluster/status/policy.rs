@@ -1,4 +1,4 @@
-//! The warnings of `cluster health`: topics with too few replicas, and nodes that disagree on settings which
+//! The warnings of `cluster health`: topics with too few replicas or racks, and nodes that disagree on settings which
 //! should be the same everywhere.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,8 @@ use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::format_names;
-use crate::cluster::view::View;
+use crate::cluster::plan::exposed_to_a_rack;
+use crate::cluster::view::{Partition, View};
 
 /// Kafka's resource type of a broker.
 const BROKER_RESOURCE: i8 = 4;
@@ -58,6 +59,19 @@ pub(in crate::cluster) fn read(view: &View, access: &ConnectionSettings) -> Node
     values
 }
 
+/// Every node votes in the metadata quorum. With fewer than three racks, one of them always has half of the votes.
+fn quorum_rack_warning(view: &View) -> Option<String> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for rack in view.nodes.values().filter_map(|node| node.rack.as_deref()) {
+        *counts.entry(rack).or_default() += 1;
+    }
+    let nodes = view.nodes.len();
+    let (rack, count) = counts.iter().find(|(_, count)| counts.len() >= 3 && 2 * **count >= nodes)?;
+    Some(format!(
+        "rack {rack} has {count} of the {nodes} nodes, so there is no active controller while it is down; add nodes in other racks"
+    ))
+}
+
 /// Returns the warnings for this cluster.
 pub(in crate::cluster) fn warnings(view: &View, values: &NodesByConfigValue) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -87,6 +101,15 @@ pub(in crate::cluster) fn warnings(view: &View, values: &NodesByConfigValue) -> 
             "{count} topic(s) have two replicas and are unavailable while either is down: {names}; {remedy}"
         ));
     }
+    let exposed: Vec<String> = exposed_to_a_rack(view).map(Partition::name).collect();
+    if !exposed.is_empty() {
+        let (count, names) = (exposed.len(), format_names(&exposed));
+        warnings.push(format!(
+            "{count} partition(s) have at least half of their replicas in one rack and are unavailable while it is down: \
+             {names}; run: cluster rebalance"
+        ));
+    }
+    warnings.extend(quorum_rack_warning(view));
     for (name, by_value) in values.iter().filter(|(_, by_value)| by_value.len() > 1) {
         let value_descriptions = by_value.iter().map(|(value, nodes)| {
             format!("{value} on node {}", nodes.iter().map(i32::to_string).collect::<Vec<_>>().join(" and "))

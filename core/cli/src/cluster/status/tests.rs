@@ -266,3 +266,20 @@ fn a_move_does_not_excuse_an_under_replicated_partition_that_the_user_cannot_see
         assert_eq!(outcome.is_ok, is_ok, "{topics:?}: {}", outcome.text);
     }
 }
+
+#[test]
+fn a_partition_or_a_quorum_that_needlessly_depends_on_one_rack_is_a_warning() {
+    let warnings = |racks: &[Option<&str>], replicas: &[i32]| {
+        policy::warnings(
+            &crate::cluster::plan::tests::view_of(racks, &[&[1, 2, 3], replicas]),
+            &BTreeMap::new(),
+        )
+    };
+    let racks = ["a", "b", "c", "a", "b"].map(Some);
+    assert_eq!(warnings(&racks, &[3, 4, 5]), [""; 0]);
+    let partition = "1 partition(s) have at least half of their replicas in one rack and are unavailable while it is down: t-1; \
+                     run: cluster rebalance";
+    assert_eq!(warnings(&racks, &[1, 2, 4]), [partition]);
+    let quorum = "rack a has 2 of the 4 nodes, so there is no active controller while it is down; add nodes in other racks";
+    assert_eq!(warnings(&racks[..4], &[2, 3, 4]), [quorum]);
+}

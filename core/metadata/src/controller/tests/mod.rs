@@ -2,6 +2,7 @@
 //! retries.
 
 mod alter_configs;
+mod racks;
 mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +42,7 @@ pub(super) struct ControllerFixture {
 impl ControllerFixture {
     pub(super) fn with_brokers(brokers: i32, static_configs: &[(&str, &str)]) -> Self {
         // The same value as in the configuration of a single node.
-        let static_configs = static_configs.iter().chain(&[("offsets.topic.replication.factor", "1")]);
+        let static_configs = [("offsets.topic.replication.factor", "1")].iter().chain(static_configs);
         let static_configs: ConfigMap =
             static_configs.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let mut state = MetadataState::default();
