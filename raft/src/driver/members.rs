@@ -250,7 +250,10 @@ impl Group {
     fn transfer_target(&self, changes: &[MemberChange]) -> Option<PeerId> {
         let voters = self.storage().configuration.get_voters().iter().map(|id| PeerId(*id));
         let staying = voters.filter(|voter| !changes.contains(&MemberChange::Remove(*voter)));
-        let others = staying.filter(|voter| *voter != self.peer && !self.is_unreachable(*voter));
+        // A node that reconnects may have a new, empty disk. Every transfer to its replica would block producers and fail.
+        let responds =
+            |voter: &PeerId| !self.is_unreachable(*voter) && !self.unconfirmed_peers.contains(voter);
+        let others = staying.filter(|voter| *voter != self.peer && responds(voter));
         let matched = |peer: &PeerId| self.node.raft.prs().get(peer.0).map_or(0, |progress| progress.matched);
         others.max_by_key(|peer| (matched(peer), std::cmp::Reverse(*peer)))
     }

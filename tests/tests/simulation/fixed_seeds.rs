@@ -24,7 +24,7 @@ fn a_lost_leader_is_reported_without_an_election() {
 /// is unregistered, and a replica is assigned again while the request for its new id is late.
 #[test]
 fn large_clusters_that_once_failed() {
-    for seed in [301_044, 300_076, 303_093, 303_195, 402_025, 611_147, 612_231] {
+    for seed in [301_044, 300_076, 303_093, 303_195, 402_025, 611_147, 612_231, 680_378] {
         run(&RunPlan::large(seed)).unwrap_or_else(|reason| panic!("{reason}"));
     }
 }

@@ -117,6 +117,19 @@ fn leader_transfers_leadership_before_it_is_removed() {
     assert_eq!(change_member(&mut follower, AddLearner(PeerId(4))), Err(ProposeError::NotLeader));
 }
 
+#[test]
+fn a_leaving_leader_skips_a_voter_that_has_not_responded_since_its_node_reconnected() {
+    let mut replica = Replica::leader();
+    acknowledge_up_to(&mut replica, 3, 1);
+    replica.driver.on_peer_disconnected(GROUP, PeerId(2), 0, true);
+    replica.driver.on_peer_connected(GROUP, PeerId(2));
+    assert_eq!(change_member(&mut replica, Remove(PeerId(1))), Err(ProposeError::Transferring));
+    replica.run_ready_loop();
+    let mut messages = replica.out.messages.iter();
+    let timeout_now = messages.find(|outgoing| outgoing.message.get_msg_type() == MessageType::MsgTimeoutNow);
+    assert_eq!(timeout_now.map(|outgoing| outgoing.to), Some(PeerId(3)));
+}
+
 /// The configuration of a joining replica does not include the replica itself.
 #[test]
 fn non_voter_starts_no_election() {
