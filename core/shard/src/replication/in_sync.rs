@@ -45,14 +45,15 @@ pub(crate) fn is_isr_inherited(view: &PartitionView, term: Term) -> bool {
 }
 
 /// Returns whether a member is a learner that would not join the ISR if it became a voter now. On a slow link, even a few entries
-/// are many seconds of lag, for which commits would then wait. That does not matter if clients already wait for the learner.
+/// are many seconds of lag, for which commits would then wait. Only the second voter of a partition that rejects records is
+/// exempt: commits wait for it, so it joins the ISR and ends the outage.
 pub(super) fn is_slow_learner(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     let commit = context.driver.commit(group).unwrap_or_default();
     let follower =
         context.partitions.get(&group).and_then(|partition| partition.in_sync.followers.get(&peer));
     let lags = |member: &MemberProgress| member.peer == peer && !member.is_voter && member.matched < commit;
     context.driver.progress(group).iter().any(lags)
-        && context.urgency(group) == Urgency::Move
+        && (context.voter_count(group) > 1 || context.urgency(group) == Urgency::Move)
         && !follower.is_some_and(|follower| follower.keeps_pace(context.now.mono_ms))
 }
 

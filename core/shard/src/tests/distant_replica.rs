@@ -86,6 +86,19 @@ fn a_move_to_a_distant_replica_completes_under_steady_load_and_keeps_the_minimum
 }
 
 #[test]
+fn a_move_waits_for_a_slow_replica_even_while_the_partition_is_below_the_minimum_isr() {
+    let (mut cluster, group) = start(&[1, 2, 3], "3");
+    cluster.drop_filter = Some(Box::new(move |from, _, message| is_delayed(group, from, message)));
+    reassign(&mut cluster, &[1, 2, DISTANT]);
+    cluster.kill(3, true);
+    produce_steadily(&mut cluster, group, 2_000, |_, _| {});
+    cluster.restart(3);
+    cluster.advance(3_000);
+    let leader = cluster.wait_for_leader(group);
+    assert_eq!(cluster.produce(leader, group, small_batch(), Acks::All).error, ErrorCode::None);
+}
+
+#[test]
 fn a_move_waits_for_a_new_replica_that_is_seconds_behind() {
     let cases: [(&[i32], &[i32], usize); 5] = [
         (&[1, 2, 3], &[1, 2, 4], 3),
