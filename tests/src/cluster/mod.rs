@@ -288,6 +288,11 @@ impl Cluster {
         self.node_mut(id).set_extra_config(lines);
     }
 
+    /// Sets extra top-level keys of a node file, effective at the next start.
+    pub fn set_extra_settings(&mut self, id: i32, lines: &[&str]) {
+        self.node_mut(id).extra_settings = lines.iter().map(|line| format!("{line}\n")).collect();
+    }
+
     /// Sets or removes a node's `bind.registry`, effective at its next start.
     pub fn set_registry(&mut self, id: i32, address: Option<&str>) {
         self.node_mut(id).set_registry(address);

@@ -51,6 +51,8 @@ pub(super) struct Node {
     pub(super) addresses: BTreeMap<i32, NodeAddresses>,
     config: String,
     extra_config: String,
+    /// Top-level keys, which must precede the tables of the node file.
+    pub(super) extra_settings: String,
     process: Option<Process>,
 }
 
@@ -72,6 +74,7 @@ impl Node {
             addresses,
             config,
             extra_config: String::new(),
+            extra_settings: String::new(),
             process: None,
         }
     }
@@ -120,7 +123,7 @@ impl Node {
     pub(super) fn spawn(&mut self, binary: &Path) {
         assert!(self.process.is_none(), "node {} is already running", self.id);
         let config = self.directory.join("node.toml");
-        std::fs::write(&config, format!("{}{}", self.config, self.extra_config))
+        std::fs::write(&config, format!("{}{}{}", self.extra_settings, self.config, self.extra_config))
             .expect("the node file can be written");
         let mut command = Command::new(binary);
         command.current_dir(&self.directory).arg("start").arg("--config").arg(config);

@@ -28,6 +28,7 @@ use serde_json::json;
 use super::checked_view::{CheckedView, DESCRIBE_TOPICS_HINT, OUTDATED_MESSAGE, may_lack_topics};
 use super::layout::ShardLayout;
 use super::plan::{self, Move};
+use super::status::conditions::full_nodes;
 use super::status::rejected_by_leaders;
 use super::view::{DESCRIBE_DENIED_MESSAGE, Partition, View};
 use super::{Failure, Outcome, print_warning};
@@ -57,6 +58,16 @@ impl ClusterAdmin {
         self.client.access().request_deadline().request_timeout_ms(REQUEST_TIMEOUT_MS)
     }
 
+    /// Returns the view from which to plan. A node with a full disk counts as down, so that it gets no replica and no leadership.
+    fn planning_view(&self, view: &View, draining: Option<i32>) -> View {
+        let (full, mut view) = (full_nodes(view, draining, self.client.access()), view.clone());
+        for (id, node) in view.nodes.iter_mut().filter(|(id, _)| full.contains(id)) {
+            print_progress(&format!("node {id} has a full disk, and gets no new replicas"));
+            node.is_up = false;
+        }
+        view
+    }
+
     /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
     pub(crate) fn set_replication_factor(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
         let view = self.read_view()?;
@@ -70,12 +81,19 @@ impl ClusterAdmin {
         let (mut view, mut changed) = (view, 0);
         // A recovery that was running may have added replicas since the first plan.
         for _ in 0..2 {
-            changed +=
-                self.reassign_in_batches(&plan::set_replication_factor(&view, topic, replicas), None)?;
+            let moves = plan::set_replication_factor(&self.planning_view(&view, None), topic, replicas);
+            changed += self.reassign_in_batches(&moves, None)?;
             view = self
                 .wait_for_reassignments(|partition| partition.topic == topic && partition.is_reassigning())?;
         }
-        Ok(changed)
+        let partitions = view.partitions.iter().filter(|partition| partition.topic == topic);
+        match partitions.filter(|partition| partition.target().len() < replicas).count() {
+            0 => Ok(changed),
+            count => Err(Failure::Refused(format!(
+                "{count} partition(s) still have fewer than {replicas} replicas, because too few nodes are up and have disk \
+                 space: add space or nodes, and run the command again"
+            ))),
+        }
     }
 
     /// `cluster drain`.
@@ -94,7 +112,7 @@ impl ClusterAdmin {
         // replicas on the node.
         loop {
             let view = self.read_view_of_all_replicas_on(node)?;
-            let moves = drain_plan(&view, node, shrink)?;
+            let moves = drain_plan(&self.planning_view(&view, Some(node)), node, shrink)?;
             self.mark_draining(node, true)?;
             // A reassignment that was already running may be cancelled, which leaves its replica on the node.
             let is_leaving = |partition: &Partition| {
@@ -129,7 +147,8 @@ impl ClusterAdmin {
     }
 
     fn rebalance_plan(&self, view: &View) -> Vec<Move> {
-        plan::rebalance_shards(view, &ShardLayout::read(view, self.client.access()))
+        let view = self.planning_view(view, None);
+        plan::rebalance_shards(&view, &ShardLayout::read(&view, self.client.access()))
     }
 
     /// `cluster rebalance`.
@@ -197,7 +216,10 @@ impl ClusterAdmin {
             self.wait_until(&timeout_message, |view| !view.is_drained(node))?;
         }
         let view = self.read_view()?;
-        let internal_moves = plan::raise_internal_replication_factor(&view, INTERNAL_REPLICATION_FACTOR);
+        let internal_moves = plan::raise_internal_replication_factor(
+            &self.planning_view(&view, None),
+            INTERNAL_REPLICATION_FACTOR,
+        );
         self.reassign_in_batches(&internal_moves, None)?;
         let mut moved = internal_moves.len();
         if rebalance {

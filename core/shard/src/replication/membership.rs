@@ -42,6 +42,7 @@ use super::paired_changes::{Member, holds_learners, is_waiting_learner, next_cha
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::controller::ControllerRequest;
+use crate::fitness::Impairment;
 
 /// Interval between reassignment rounds while any reassignment makes progress.
 const DRIVE_EVERY_MS: u64 = 50;
@@ -258,12 +259,13 @@ impl Replication {
 
     /// Returns the number of a Raft group's learners that are catching up. A learner on an unreachable node
     /// is not counted, because it costs nothing and must not delay others. Nor is one that only waits for the other learners, or
-    /// that has copied the log and only lags because of a slow link.
+    /// for its disk, or that has copied the log and only lags because of a slow link.
     fn catching_up_count(&self, context: &ShardContext, group: RaftGroupId) -> usize {
         let Some(configuration) = context.driver.configuration(group) else { return 0 };
         let learners = configuration.get_learners().iter().copied().map(PeerId);
         let is_waiting = |learner| {
             is_waiting_learner(context, group, learner)
+                || is_learner_without_disk(context, group, learner)
                 || context.driver.is_caught_up(group, learner) && is_slow_learner(context, group, learner)
         };
         learners
@@ -563,7 +565,16 @@ impl Replication {
 fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     context.driver.is_caught_up(group, peer)
         && !is_slow_learner(context, group, peer)
+        && !is_learner_without_disk(context, group, peer)
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
+}
+
+/// Returns whether a member is a learner whose disk is full or hangs. It may have the whole log, but accepts no further record.
+fn is_learner_without_disk(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
+    context.driver.configuration(group).is_some_and(|members| members.learners.contains(&peer.0))
+        && context
+            .node_of(group, peer)
+            .is_some_and(|node| context.health.of(node).impairment >= Some(Impairment::DiskFull))
 }
 
 /// Returns whether changes would remove an in-sync replica while one that stays is out of sync. They then wait if the partition

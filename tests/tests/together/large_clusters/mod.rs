@@ -6,6 +6,7 @@ mod cut_off_bootstrap;
 mod deletions;
 mod departures;
 mod false_health;
+mod full_targets;
 mod given_up;
 mod late_mounts;
 mod recovered_transactions;

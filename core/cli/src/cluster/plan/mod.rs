@@ -277,7 +277,8 @@ pub fn set_replication_factor(view: &View, topic: &str, replicas: usize) -> Vec<
         while after.len() > replicas.max(1) {
             let order = |node: i32| {
                 let is_follower = partition.leader != Some(node);
-                (!partition.in_sync.contains(&node), is_follower, load.rack_mate_count(&after, node))
+                let is_down = view.nodes.get(&node).is_some_and(|known| !known.is_up);
+                (!partition.in_sync.contains(&node), is_down, is_follower, load.rack_mate_count(&after, node))
             };
             let Some(removed_index) = (0..after.len()).max_by_key(|at| order(after[*at])) else { break };
             after.remove(removed_index);

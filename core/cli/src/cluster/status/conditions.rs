@@ -39,6 +39,24 @@ pub(super) fn reports_offline_partitions(address: &str, access: &ConnectionSetti
     query(address, access).is_ok_and(|found| found.iter().any(is_offline))
 }
 
+/// Returns the nodes other than `skipped` that report a full disk. Queries them all at once, because some may be silent.
+pub(in crate::cluster) fn full_nodes(
+    view: &View,
+    skipped: Option<i32>,
+    access: &ConnectionSettings,
+) -> Vec<i32> {
+    let is_full =
+        |address| query(address, access).is_ok_and(|found| found.iter().any(|one| one.is(Kind::DiskFull)));
+    std::thread::scope(|scope| {
+        let nodes = view.nodes.iter().filter(|(id, node)| node.is_up && Some(**id) != skipped);
+        let threads = Vec::from_iter(
+            nodes.map(|(id, node)| scope.spawn(move || is_full(&node.address).then_some(*id))),
+        );
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.filter_map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    })
+}
+
 fn query(address: &str, access: &ConnectionSettings) -> Result<Conditions, String> {
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
