@@ -33,6 +33,7 @@ mod shards;
 pub mod start;
 pub mod version;
 mod wal_dir;
+mod wal_owner;
 mod watchdog;
 
 use std::mem::ManuallyDrop;

@@ -288,6 +288,9 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
         registration.incarnation = super::last_start::begin(&*disk, &config.data_dir, &identity, snapshot);
         registration.clone()
     })?;
+    if let Some(wal_dir) = &identity.wal_dir {
+        super::wal_owner::record(&*disk, wal_dir, &config.data_dir);
+    }
     let (advertised, incarnation) = (registration.raft, registration.incarnation);
     pin_subdirectories(&mut locks[0], missing)?;
     let snapshot = shards[0].snapshot.clone();

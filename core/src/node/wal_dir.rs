@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use chronik_wal::disk::{Disk, OpenMode, create_dirs_durably};
 use chronik_wal::identity::{Identity, IdentityError};
 
+use super::wal_owner::{other_owner, shared_wal_error};
+
 /// The reason why the configured WAL location cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WalLocationError {
@@ -74,6 +76,10 @@ pub(super) fn locate(
     is_new: bool,
     configured_root: Option<&Path>,
 ) -> Result<Identity, WalLocationError> {
+    if !is_new && let Some(root) = wal_of_copy(disk, data_dir, &identity, configured_root)? {
+        sync(disk, root).map_err(io_error(root))?;
+        return record_location(disk, data_dir, identity, root);
+    }
     let recorded_root = identity.wal_root(data_dir).to_owned();
     let configured_root = configured_root.unwrap_or(&recorded_root).to_owned();
     if recorded_root == configured_root {
@@ -101,8 +107,60 @@ pub(super) fn locate(
         (false, false) => return Err(WalLocationError::Missing(configured_root.join("wal"))),
         (false, true) => sync(disk, &configured_root).map_err(io_error(&configured_root))?,
     }
-    let wal_dir = (configured_root != data_dir).then_some(configured_root);
-    let identity = Identity { wal_dir, ..identity };
+    record_location(disk, data_dir, identity, &configured_root)
+}
+
+/// Like [`locate`], for a command that may find no WAL, and that stores the identity only if it changes something. A WAL that
+/// the operator has put into a copy of the data directory is also used if the recorded one does not exist on this machine.
+///
+/// # Errors
+/// If the WAL belongs to another data directory.
+pub(super) fn locate_offline(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    identity: Identity,
+) -> Result<Identity, IdentityError> {
+    let has_wal = |root| has_wal(disk, root).ok();
+    let is_inside = wal_of_copy(disk, data_dir, &identity, None)?.is_some()
+        || has_wal(identity.wal_root(data_dir)) == Some(false) && has_wal(data_dir) == Some(true);
+    if !is_inside {
+        return Ok(identity);
+    }
+    sync(disk, data_dir).map_err(|source| IdentityError::Io {
+        what: "sync the WAL in",
+        path: data_dir.to_owned(),
+        source,
+    })?;
+    Ok(Identity { wal_dir: None, ..identity })
+}
+
+/// If the recorded WAL belongs to another data directory, of which this one is a copy, returns the location of the copy's WAL.
+///
+/// # Errors
+/// If the data directory would use the WAL of another one.
+fn wal_of_copy<'a>(
+    disk: &dyn Disk,
+    data_dir: &'a Path,
+    identity: &Identity,
+    configured_root: Option<&'a Path>,
+) -> Result<Option<&'a Path>, IdentityError> {
+    let error_if_shared =
+        |root: Option<&Path>| Some(shared_wal_error(root?, data_dir, &other_owner(disk, root?, data_dir)?));
+    if let Some(error) = error_if_shared(configured_root) {
+        return Err(error);
+    }
+    let Some(error) = error_if_shared(identity.wal_dir.as_deref()) else { return Ok(None) };
+    let root = configured_root.unwrap_or(data_dir);
+    has_wal(disk, root).unwrap_or(false).then_some(Some(root)).ok_or(error)
+}
+
+fn record_location(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    identity: Identity,
+    root: &Path,
+) -> Result<Identity, WalLocationError> {
+    let identity = Identity { wal_dir: (root != data_dir).then(|| root.to_owned()), ..identity };
     identity.store(disk, data_dir)?;
     Ok(identity)
 }

@@ -75,6 +75,65 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     broker.stop_cleanly();
 }
 
+fn copy(from: &Path, to: &Path) {
+    run("cp", Command::new("cp").arg("-a").args([from, to]));
+}
+
+/// Runs `cluster recover` and `log repair`, and returns their error output if both fail.
+fn offline_errors(data: &Path) -> Option<String> {
+    let outputs = ["log repair --accept-loss", "cluster recover --unsafe --yes"].map(|command| {
+        Command::new(server_binary()).args(command.split(' ')).arg("--data-dir").arg(data).output().unwrap()
+    });
+    assert_eq!(outputs[0].status.success(), outputs[1].status.success(), "{outputs:?}");
+    (!outputs[1].status.success()).then(|| String::from_utf8_lossy(&outputs[1].stderr).into_owned())
+}
+
+#[test]
+fn a_copy_of_a_data_directory_never_uses_the_wal_of_its_original() {
+    let _machine = lock::machine_shared();
+    let directories = paths::scratch("wal-copy");
+    let path = |name: &str| directories.path().join(name);
+    let [data, wal, backup, wal_backup] = ["data", "fast", "backup", "fast backup"].map(path);
+    let mut broker = Broker::start_with("wal-copy", options(&data, Some(&wal)));
+    produce(&broker, "one");
+    broker.stop_cleanly();
+    copy(&data, &backup);
+    copy(&wal, &wal_backup);
+    let mut original = Broker::start_with("wal-copy-original", options(&data, None));
+    produce(&original, "two");
+
+    let belongs = format!("belongs to the data directory {}", data.canonicalize().unwrap().display());
+    assert!(offline_errors(&backup).unwrap().contains(&belongs));
+    // An older release has not recorded the owner.
+    std::fs::rename(wal.join("wal-owner"), path("owner")).unwrap();
+    assert!(offline_errors(&backup).unwrap().contains("is in use by another chronik-server"));
+    std::fs::rename(path("owner"), wal.join("wal-owner")).unwrap();
+    original.stop_cleanly();
+    assert!(offline_errors(&backup).unwrap().contains(&belongs));
+    for configured in [None, Some(&wal), Some(&path("empty"))] {
+        let mut copy = Broker::prepare("wal-copy-refused", options(&backup, configured.map(|path| &**path)));
+        copy.spawn();
+        let (status, text) = copy.wait_for_failed_start(TIMEOUT);
+        assert!(!status.success() && text.contains(&belongs), "{text}");
+    }
+
+    // A copy works with its own WAL, inside or beside it, whether or not the original's WAL exists on this machine.
+    for (name, is_recovered) in [("started", false), ("recovered", true), ("elsewhere", true)] {
+        copy(&backup, &path(name));
+        copy(&wal_backup.join("wal"), &path(name));
+        let hidden = if name == "elsewhere" { path("hidden") } else { wal.clone() };
+        std::fs::rename(&wal, &hidden).unwrap();
+        assert!(!is_recovered || offline_errors(&path(name)).is_none());
+        assert_eq!(values(&Broker::start_with(name, options(&path(name), None))), ["one"]);
+        std::fs::rename(&hidden, &wal).unwrap();
+    }
+    assert_eq!(values(&Broker::start_with("wal-copy-beside", options(&backup, Some(&wal_backup)))), ["one"]);
+
+    // The original is intact, and can be moved.
+    std::fs::rename(&data, path("moved")).unwrap();
+    assert_eq!(values(&Broker::start_with("wal-copy-moved", options(&path("moved"), None))), ["one", "two"]);
+}
+
 /// In the archive, the WAL is in the subdirectory "apart". The WAL path recorded in the data directory does not
 /// exist.
 #[test]

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};
 
 use chronik_wal::disk::OsDisk;
-use chronik_wal::identity::{identity_path, reject_kafka_directory};
-use chronik_wal::lock::DirectoryLock;
 use serde_json::json;
 
 use super::{Failure, Outcome};
 use crate::config::cli::RecoverArgs;
-use crate::node::repair::RepairError;
 use crate::node::repair::recover::{RecoverySummary, plan};
+use crate::node::repair::{RepairError, lock};
 
 const STORE_NOTE: &str = "the node will only read the object store, because the original cluster may still need its \
                           objects; if that cluster is gone, run `chronik-server store take-over` to resume uploads\n";
@@ -23,16 +21,15 @@ const STORE_NOTE: &str = "the node will only read the object store, because the 
 /// If the recovery is not possible or not confirmed.
 pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let rejected = |error: RepairError| Failure::Refused(error.to_string());
-    reject_kafka_directory(&OsDisk, &args.data_dir).map_err(|error| rejected(error.into()))?;
-    if !identity_path(&args.data_dir).exists() {
-        return Err(rejected(RepairError::NoData(args.data_dir.clone())));
-    }
-    let _lock = DirectoryLock::acquire(&args.data_dir).map_err(|error| rejected(error.into()))?;
+    let _locks = lock(&args.data_dir).map_err(rejected)?;
     let disk = OsDisk;
     let recovery = plan(&disk, &args.data_dir).map_err(rejected)?;
     // The warning always goes to standard error, even with --yes.
     let lagging = recovery.lagging().to_vec();
     let _ = write!(io::stderr(), "{}", warning(recovery.summary(), &lagging));
+    if let Some(wal_dir) = recovery.wal_dir() {
+        let _ = writeln!(io::stderr(), "- The node's WAL in {} is rewritten too.", wal_dir.display());
+    }
     if recovery.uses_store() {
         let _ = writeln!(
             io::stderr(),

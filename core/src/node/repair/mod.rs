@@ -50,7 +50,7 @@ use crate::metadata::image;
 use crate::metadata::names::{CLUSTER_METADATA, SCHEMAS, SHARE_STATE, TRANSACTION_STATE};
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder, TopicView};
 use crate::metadata::state::MetadataState;
-use crate::node::{completeness, repaired};
+use crate::node::{completeness, repaired, wal_dir, wal_owner};
 use crate::shard::controller::apply_commands;
 use crate::shard::partition::tiered::first_state;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
@@ -100,13 +100,21 @@ pub enum RepairError {
 /// # Errors
 /// A one-line reason why nothing was done.
 pub fn run(args: &RepairArgs) -> Result<Report, RepairError> {
-    reject_kafka_directory(&OsDisk, &args.data_dir)?;
-    let disk = OsDisk;
-    if !identity_path(&args.data_dir).exists() {
-        return Err(RepairError::NoData(args.data_dir.clone()));
+    let _locks = lock(&args.data_dir)?;
+    repair(&OsDisk, &args.data_dir, args.node_id.map(NodeId), args.accept_loss)
+}
+
+/// Locks an existing data directory and its `wal_dir`.
+pub(crate) fn lock(data_dir: &Path) -> Result<Vec<DirectoryLock>, RepairError> {
+    reject_kafka_directory(&OsDisk, data_dir)?;
+    if !identity_path(data_dir).exists() {
+        return Err(RepairError::NoData(data_dir.to_owned()));
     }
-    let _lock = DirectoryLock::acquire(&args.data_dir)?;
-    repair(&disk, &args.data_dir, args.node_id.map(NodeId), args.accept_loss)
+    let mut locks = vec![DirectoryLock::acquire(data_dir)?];
+    if let Some(wal_dir) = load_identity(&OsDisk, data_dir, None)?.wal_dir.filter(|path| path.is_dir()) {
+        locks.push(DirectoryLock::acquire(&wal_dir)?);
+    }
+    Ok(locks)
 }
 
 /// Reports the corruption in a data directory. With `accept_loss`, keeps the valid data and drops the rest.
@@ -125,13 +133,12 @@ pub fn repair(
 }
 
 fn load_identity(disk: &dyn Disk, data_dir: &Path, node: Option<NodeId>) -> Result<Identity, RepairError> {
-    let loaded = match Identity::load(disk, data_dir, node.unwrap_or_default()) {
-        Err(IdentityError::OtherNode { found: found_node, .. }) if node.is_none() => {
-            Identity::load(disk, data_dir, found_node)
-        }
-        loaded => loaded,
+    let loaded = match node {
+        Some(node) => Identity::load(disk, data_dir, node),
+        None => wal_owner::load_any_identity(disk, data_dir),
     };
-    loaded?.ok_or_else(|| RepairError::NoData(data_dir.to_owned()))
+    let identity = loaded?.ok_or_else(|| RepairError::NoData(data_dir.to_owned()))?;
+    Ok(wal_dir::locate_offline(disk, data_dir, identity)?)
 }
 
 /// Like [`repair`], with the WAL sizes from `template`.

@@ -115,6 +115,11 @@ impl Recovery<'_> {
         &self.lagging
     }
 
+    /// Returns the location of the WAL that the recovery replaces, if it is outside the data directory.
+    pub(crate) fn wal_dir(&self) -> Option<&Path> {
+        self.identity.wal_dir.as_deref()
+    }
+
     /// Returns whether the node has an object store, which it may only read after the recovery.
     pub(crate) fn uses_store(&self) -> bool {
         self.identity.uses_store
