@@ -81,3 +81,15 @@ pub(super) fn shared_wal_error(wal_dir: &Path, data_dir: &Path, owner: &Path) ->
     );
     IdentityError::Io { what: "use the WAL in", path: wal_dir.to_owned(), source: io::Error::other(reason) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_format_is_read_and_no_other() {
+        let fixture = include_bytes!("../../../tests/fixtures/3b941fd.wal-owner");
+        assert_eq!(decode(fixture), Some("/var/lib/chronik".into()));
+        assert_eq!([decode(&fixture[..30]), decode(b"version=2\ndata.dir=/\n")], [None, None]);
+    }
+}
