@@ -22,10 +22,11 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
 
 use super::context::ShardContext;
+use super::fitness::Impairment;
 use super::message::PeerMessage;
 use super::{Event, Job, JobOwner, Shard};
 
-/// Interval of free space measurements on a shard that is writing or is low on space.
+/// Interval of free space measurements on shard 0, and on a shard that is writing or is low on space.
 const MEASURE_EVERY_MS: u64 = 1_000;
 
 /// Interval of the measurements while a shard has used up its part of the free space and waits for its writes
@@ -50,12 +51,18 @@ pub(super) struct DiskSpace {
     is_low: bool,
     /// Other nodes that are low on space, and the time of their last report.
     low_nodes: BTreeMap<NodeId, u64>,
+    /// When each other node last connected.
+    connected_at_ms: BTreeMap<NodeId, u64>,
 }
 
 impl DiskSpace {
     /// Counts entries that will be written to partition files.
     pub(super) fn record_accepted(&mut self, bytes: u64) {
         self.accepted_bytes += bytes;
+    }
+
+    pub(super) fn record_connection(&mut self, node: NodeId, now_ms: u64) {
+        self.connected_at_ms.insert(node, now_ms);
     }
 
     /// Whether another node has reported that it is low on space.
@@ -82,6 +89,21 @@ impl ShardContext {
     /// Whether this node or another one is low on space.
     pub(super) fn is_any_disk_low(&self) -> bool {
         self.disk_space.is_low || !self.disk_space.low_nodes.is_empty()
+    }
+
+    /// Whether a node is known to have a disk that is full or hangs.
+    pub(super) fn has_disk_fault(&self, node: NodeId) -> bool {
+        self.health.of(node).impairment >= Some(Impairment::DiskFull)
+            || self.disk_space.is_low_on(node)
+            || node == self.node && self.disk_space.is_low
+    }
+
+    /// Whether a node's disk has no fault, and the node has been connected for long enough to have reported one.
+    pub(super) fn has_working_disk(&self, node: NodeId) -> bool {
+        let is_recent = |at_ms: &u64| self.now.mono_ms < at_ms + REPORT_TTL_MS;
+        !self.has_disk_fault(node)
+            && (self.limits.disk_reserve_bytes == 0
+                || !self.disk_space.connected_at_ms.get(&node).is_some_and(is_recent))
     }
 
     /// This shard's part of the reserve.
@@ -136,10 +158,16 @@ impl ShardContext {
                 && partition.in_sync.nodes().iter().filter(can_accept).count() < needed
     }
 
+    fn can_measure(&self) -> bool {
+        self.limits.disk_reserve_bytes > 0
+            && self.disk_space.measurement_baseline.is_none()
+            && self.is_serving()
+    }
+
     /// When free space is to be measured next, in monotonic ms.
     pub(super) fn measurement_due_ms(&self) -> Option<u64> {
         let space = &self.disk_space;
-        if self.limits.disk_reserve_bytes == 0 || space.measurement_baseline.is_some() || !self.is_serving() {
+        if !self.can_measure() {
             return None;
         }
         // The other shards write to the same disk, so a measurement soon becomes outdated under load.
@@ -157,7 +185,10 @@ impl ShardContext {
     pub(super) fn maybe_measure_disk_space(&mut self) {
         let now_ms = self.now.mono_ms;
         self.disk_space.low_nodes.retain(|_, at_ms| *at_ms + REPORT_TTL_MS > now_ms);
-        if self.measurement_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
+        // Other programs may fill the disk of an idle node. Shard 0 checks that when its periodic tasks wake it.
+        let idle_due_ms = (self.disk_space.measured_at_ms.map(|at_ms| at_ms + MEASURE_EVERY_MS))
+            .filter(|_| self.id == ShardId(0) && self.can_measure());
+        if self.measurement_due_ms().or(idle_due_ms).is_some_and(|due_ms| due_ms <= now_ms) {
             self.disk_space.measurement_baseline =
                 Some((self.unwritten_bytes(), self.disk_space.accepted_bytes));
             let directory = self.store.data_dir.parent().unwrap_or(&self.store.data_dir).to_owned();

@@ -33,16 +33,16 @@ use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
 use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::{Bug, InternalBug, is_planted};
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, Term};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 use super::Replication;
 use super::in_sync::is_slow_learner;
 use super::late_requests::{LateRequests, needs_mark};
 use super::paired_changes::{Member, holds_learners, is_waiting_learner, next_changes, second_removal};
+use super::removals::must_postpone_removal;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::controller::ControllerRequest;
-use crate::fitness::Impairment;
 
 /// Interval between reassignment rounds while any reassignment makes progress.
 const DRIVE_EVERY_MS: u64 = 50;
@@ -265,7 +265,7 @@ impl Replication {
         let learners = configuration.get_learners().iter().copied().map(PeerId);
         let is_waiting = |learner| {
             is_waiting_learner(context, group, learner)
-                || is_learner_without_disk(context, group, learner)
+                || context.node_of(group, learner).is_some_and(|node| context.has_disk_fault(node))
                 || context.driver.is_caught_up(group, learner) && is_slow_learner(context, group, learner)
         };
         learners
@@ -311,6 +311,7 @@ impl Replication {
                 round.catching_up_counts[urgency] < CATCHING_UP_LEARNERS_MAX
                     // An empty directory that waits to take over is fenced. The learner would make it wait for ever.
                     && context.reachable_node(group, peer).is_some_and(|node| !context.snapshot.fenced.contains(&node))
+                    && context.node_of(group, peer).is_some_and(|node| !context.has_disk_fault(node))
             },
         };
         let is_reassigning = context.partition_view(group).is_some_and(PartitionView::is_reassigning);
@@ -367,9 +368,7 @@ impl Replication {
         if let Step::Change(change) = step
             && removes_voter
             && !is_replaced
-            && (shrinks_isr_needlessly(context, group, target, [Some(change), paired_change])
-                || incomplete.is_none()
-                    && drops_needed_replica(context, group, target, [Some(change), paired_change]))
+            && must_postpone_removal(context, group, target, (change, paired_change), incomplete.is_some())
         {
             return;
         }
@@ -569,62 +568,12 @@ fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
 }
 
-/// Returns whether a member is a learner whose disk is full or hangs. It may have the whole log, but accepts no further record.
+/// Returns whether a member is a learner whose disk may be full or hang. It may have the whole log, but accept no further record.
 fn is_learner_without_disk(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
     context.driver.configuration(group).is_some_and(|members| members.learners.contains(&peer.0))
         && context
             .node_of(group, peer)
-            .is_some_and(|node| context.health.of(node).impairment >= Some(Impairment::DiskFull))
-}
-
-/// Returns whether changes would remove an in-sync replica while one that stays is out of sync. They then wait if the partition
-/// would fall below `min.insync.replicas`, or, as in Kafka, if they reduce the replication factor.
-fn shrinks_isr_needlessly(
-    context: &ShardContext,
-    group: RaftGroupId,
-    target: &[Replica],
-    changes: [Option<MemberChange>; 2],
-) -> bool {
-    let (Some(view), Some(partition)) = (context.partition_view(group), context.partitions.get(&group))
-    else {
-        return false;
-    };
-    let is_in_sync = |node: NodeId| partition.in_sync.nodes().contains(&node);
-    let removes_in_sync_replica = |change: &&MemberChange| match change {
-        MemberChange::Remove(peer) => context.node_of(group, *peer).is_some_and(is_in_sync),
-        _ => false,
-    };
-    let removed_count = changes.iter().flatten().filter(removes_in_sync_replica).count();
-    let required_count = target.len().min(partition.config.min_insync_replicas as usize);
-    removed_count > 0
-        && !matches!(changes, [_, Some(MemberChange::Promote(_))])
-        && !target.iter().all(|replica| is_in_sync(replica.node))
-        && (target.len() < view.base.len() || partition.in_sync.count() < required_count + removed_count)
-}
-
-/// Returns whether a shrink would remove a replica that may return, as after a restart, while too few of those that stay are in
-/// sync for `min.insync.replicas`.
-fn drops_needed_replica(
-    context: &ShardContext,
-    group: RaftGroupId,
-    target: &[Replica],
-    changes: [Option<MemberChange>; 2],
-) -> bool {
-    let (Some(view), Some(partition)) = (context.partition_view(group), context.partitions.get(&group))
-    else {
-        return false;
-    };
-    let may_return = |change: &MemberChange| match change {
-        MemberChange::Remove(peer) => {
-            context.node_of(group, *peer).is_some_and(|node| context.snapshot.brokers.contains_key(&node))
-        }
-        _ => false,
-    };
-    let in_sync_count = target.iter().filter(|one| partition.in_sync.nodes().contains(&one.node)).count();
-    target.len() < view.base.len()
-        && in_sync_count < target.len().min(partition.config.min_insync_replicas as usize)
-        && !matches!(changes, [_, Some(MemberChange::Promote(_))])
-        && changes.iter().flatten().any(may_return)
+            .is_some_and(|node| !context.has_working_disk(node) || context.health.of(node).has_overdue_io)
 }
 
 fn describe_members(context: &ShardContext, group: RaftGroupId, leader: PeerId) -> Vec<Member<'_>> {

@@ -149,6 +149,7 @@ impl Replication {
     /// Handles a node becoming reachable.
     pub(crate) fn node_up(&mut self, context: &mut ShardContext, node: NodeId) {
         context.nodes_up.insert(node);
+        context.disk_space.record_connection(node, context.now.mono_ms);
         self.update_node_uptime(context, node, true);
         for (group, peer) in context.replicas_on(node) {
             if context.reachable_node(group, peer).is_some() {

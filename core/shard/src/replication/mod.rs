@@ -1,7 +1,7 @@
 //! Replication for a shard's Raft groups: messages, leadership, ISRs and membership.
 //!
 //! Reading order: `messages.rs` (messages to and from other nodes), `catch_up.rs` (entries that are only in
-//! files), `in_sync.rs`, `membership.rs` (reassignment), `paired_changes.rs`, `late_requests.rs`, `log_starts.rs`,
+//! files), `in_sync.rs`, `membership.rs` (reassignment), `paired_changes.rs`, `removals.rs`, `late_requests.rs`, `log_starts.rs`,
 //! `leader_transfer.rs`, `balance.rs`, `throttle.rs`, `congestion.rs`.
 //!
 //! Requests for the controller are returned to [`super::Shard`].
@@ -16,6 +16,7 @@ mod log_starts;
 pub(crate) mod membership;
 mod messages;
 mod paired_changes;
+mod removals;
 mod throttle;
 mod urgency;
 

@@ -1,18 +1,65 @@
-//! No command and no reassignment moves a partition to a node whose disk is full.
+//! No command and no reassignment moves a partition to a node whose disk is full, or makes it depend on one.
+
+use chronik_tests::loopdisk::LoopDisk;
 
 use super::*;
 
+fn fill_disk(cluster: &mut Cluster, node: i32) {
+    cluster.stop(node);
+    cluster.set_extra_settings(node, &["disk_reserve = \"1000000GiB\""]);
+    cluster.restart(node);
+    cluster.wait("the node tells the others of its full disk", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(node).contains("the disk of this node is full")
+    });
+}
+
+fn free_disk(cluster: &mut Cluster, node: i32) {
+    cluster.stop(node);
+    cluster.set_extra_settings(node, &[]);
+    cluster.restart(node);
+}
+
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_shrink_waits_while_writes_would_need_a_full_disk() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("full-shrink");
+    let minimum = |count| [("min.insync.replicas", count)];
+    cluster.create_on_nodes("majority", &[&[1, 2, 5]], &minimum("1"));
+    cluster.create_on_nodes("alone", &[&[1, 2, 5]], &minimum("1"));
+    cluster.create_on_nodes("minimum", &[&[1, 2, 3, 5]], &minimum("3"));
+    cluster.create_on_nodes("spare", &[&[1, 2, 3, 5]], &minimum("2"));
+    cluster.create_on_nodes("freed", &[&[1, 2, 5]], &minimum("2"));
+    fill_disk(&mut cluster, 5);
+
+    let waiting: [(&str, &[i32]); 3] = [("majority", &[2, 5]), ("alone", &[5]), ("minimum", &[2, 3, 5])];
+    let completing: [(&str, &[i32]); 2] = [("spare", &[2, 3, 5]), ("freed", &[1, 2])];
+    waiting.iter().chain(&completing).for_each(|(topic, nodes)| cluster.reassign(topic, nodes));
+    let wait_for = |cluster: &mut Cluster, moves: &[(&str, &[i32])]| {
+        cluster.wait("the moves are complete", FORMATION_TIMEOUT, |cluster| {
+            moves.iter().all(|(topic, nodes)| cluster.replicas(topic, 0) == *nodes)
+        });
+    };
+    wait_for(&mut cluster, &completing);
+    // A restart takes the leaving replica out of the ISR.
+    cluster.stop(1);
+    cluster.restart(1);
+    for (topic, _) in waiting {
+        cluster.fill(topic, 0, 10, 100);
+        assert!(cluster.replicas(topic, 0).contains(&1), "{topic}");
+    }
+    free_disk(&mut cluster, 5);
+    wait_for(&mut cluster, &waiting);
+    waiting.iter().for_each(|(topic, _)| assert_eq!(cluster.readable(topic), 10));
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_with_a_full_disk_gets_no_replica_until_it_has_space() {
     let _machine = lock::machine_shared();
     let mut cluster = start("full-target");
     cluster.create_on_nodes("t", &[&[1], &[1], &[2], &[3], &[4]], &[]);
-    cluster.stop(5);
-    cluster.set_extra_settings(5, &["disk_reserve = \"1000000GiB\""]);
-    cluster.restart(5);
-    cluster.wait("node 5 tells the others of its full disk", FORMATION_TIMEOUT, |cluster| {
-        cluster.log(5).contains("the disk of this node is full")
-    });
+    fill_disk(&mut cluster, 5);
 
     let (code, output) = cluster.try_command("cluster drain 1");
     assert!(code == Some(0) && output.contains("node 5 has a full disk"), "{output}");
@@ -25,10 +72,38 @@ fn a_node_with_a_full_disk_gets_no_replica_until_it_has_space() {
     cluster.reassign("t", &[5]);
     let (code, output) = cluster.try_command("cluster rebalance --timeout 3");
     assert!(code == Some(1) && output.contains("timed out"), "{output}");
+    // After a restart, the leader does not yet know of the full disk.
+    for node in [5, cluster.leader("t", 0)] {
+        cluster.stop(node);
+        cluster.restart(node);
+        assert_eq!(cluster.try_command("cluster rebalance --timeout 4").0, Some(1), "the move waits");
+    }
     cluster.fill("t", 0, 10, 100);
-    cluster.stop(5);
-    cluster.set_extra_settings(5, &[]);
-    cluster.restart(5);
+    free_disk(&mut cluster, 5);
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [5]);
+    assert_eq!(cluster.readable("t"), 10);
+}
+
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn an_idle_node_notices_that_another_program_has_filled_its_disk() {
+    let _machine = lock::machine_shared();
+    let Some(disk) = LoopDisk::mount(1024) else { return };
+    let mut cluster =
+        Cluster::start_with("full-idle", Options::five_nodes().data_dir(5, &disk.path().join("data")));
+    cluster.create_on_nodes("t", &[&[1], &[2], &[3], &[4]], &[]);
+    cluster.run_command("cluster health --wait");
+    // By now, the last measurement that a record has caused is over.
+    std::thread::sleep(Duration::from_secs(3));
+    let filler = disk.fill(16 << 10);
+    cluster.wait("node 5 reports its disk", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(5).contains("free disk space has reached disk_reserve")
+    });
+
+    cluster.reassign("t", &[5]);
+    assert_eq!(cluster.try_command("cluster rebalance --timeout 3").0, Some(1));
+    cluster.fill("t", 0, 10, 100);
+    fs::remove_file(filler).unwrap();
     cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [5]);
     assert_eq!(cluster.readable("t"), 10);
 }
