@@ -25,6 +25,14 @@ const INDEPENDENT_KEYS: [&str; 13] = [
     "heartbeat_interval_ms",
 ];
 
+/// Keys that [`Settings::build`] checks against others, and without which it can go on. An error in one key of a group
+/// removes it with the later ones, whose limits depend on it.
+const REMOVABLE_GROUPS: [&[&str]; 3] = [
+    &["election_timeout_ms", "heartbeat_interval_ms"],
+    &["replication_factor", "min_insync_replicas"],
+    &["tls.links"],
+];
+
 /// Parts of the names of Kafka's configs that the security settings are built from.
 const SECURITY_KEY_PARTS: [&str; 6] =
     ["ssl.", "sasl.", "listener.name.", "authoriz", "super.users", "allow.everyone"];
@@ -65,13 +73,32 @@ impl Settings {
             }
         }
         keys.iter().for_each(|key| drop(self.values.remove(key)));
-        if !keys.iter().any(|key| has_dependents(key)) {
+        if let Err(error) = self.timing() {
+            self.remove_cause(&error);
+            errors.push(error);
+        }
+        let mut can_build = !keys.iter().any(|key| has_dependents(key));
+        while can_build {
             match self.build() {
                 Ok(config) if errors.is_empty() => return Ok(config),
-                built => errors.extend(built.err()),
+                Ok(_) => break,
+                Err(error) => {
+                    can_build = self.remove_cause(&error);
+                    errors.push(error);
+                }
             }
         }
+        errors.dedup();
         errors.sort_by_key(|error| if let Origin::File(_, line) = error.origin { line } else { usize::MAX });
         Err(errors)
+    }
+
+    /// Removes the keys of [`REMOVABLE_GROUPS`] that an error invalidates. Returns whether there are any.
+    fn remove_cause(&mut self, error: &ServerConfigError) -> bool {
+        let is_cause = |key: &&str| self.values.get(*key).is_some_and(|(_, origin)| *origin == error.origin);
+        let removed =
+            REMOVABLE_GROUPS.iter().find_map(|group| Some(&group[group.iter().position(is_cause)?..]));
+        removed.unwrap_or_default().iter().for_each(|key| drop(self.values.remove(*key)));
+        removed.is_some()
     }
 }

@@ -194,6 +194,7 @@ pub fn resolve_all(
     if !errors.is_empty() {
         // A check of several keys would only miss those that could not be read.
         errors.extend(settings.values.keys().filter_map(|key| settings.check_single_key(key).err()));
+        errors.extend(settings.timing().err());
         return Err(errors);
     }
     let mut config =

@@ -313,7 +313,7 @@ impl Settings {
             .map_err(|problem| self.error(self.first_set_key("advertise.raft", "bind.raft"), problem))
     }
 
-    fn timing(&self) -> Result<RaftTiming, ServerConfigError> {
+    pub(super) fn timing(&self) -> Result<RaftTiming, ServerConfigError> {
         let min = RaftTiming::default().election_timeout_ms;
         let election_timeout_ms =
             self.number("election_timeout_ms", min, RaftTiming::ELECTION_TIMEOUT_MS_MAX)?.unwrap_or(min);

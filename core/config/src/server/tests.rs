@@ -312,3 +312,21 @@ fn the_errors_of_the_file_the_variables_and_the_flags_are_reported_together() {
     }
     assert_eq!(errors.len(), 8, "{text}");
 }
+
+#[test]
+fn an_error_in_the_timing_the_replication_or_an_address_hides_no_unrelated_one() {
+    let timing = "election_timeout_ms = 5\nheartbeat_interval_ms = 900\n";
+    for (rest, keys) in [
+        ("replication_factor = 0\n[tls]\nlinks = \"require\"", &["replication_factor", "tls.links"][..]),
+        ("min_insync_replicas = 9", &["min_insync_replicas"]),
+        ("[bind]\nkafka = \"nowhere\"", &["bind.kafka"]),
+        ("[[peers]]\nkafka = \"a:1\"", &["no id"]),
+    ] {
+        let file = format!("{timing}{rest}");
+        let errors =
+            resolve_all(Some(("node.toml", &file)), &BTreeMap::new(), &StartArgs::default()).unwrap_err();
+        let count = |key: &str| errors.iter().filter(|error| error.problem.contains(key)).count();
+        assert!(keys.iter().chain(&["election_timeout_ms"]).all(|key| count(key) == 1), "{errors:?}");
+        assert_eq!(errors.len(), keys.len() + 1, "{errors:?}");
+    }
+}
