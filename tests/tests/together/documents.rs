@@ -201,6 +201,7 @@ const THIRD_PARTY_PROGRAMS: &[&str] = &[
     "dpkg-deb",
     "echo",
     "export",
+    "find",
     "for",
     "git",
     "head",

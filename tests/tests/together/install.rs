@@ -40,8 +40,11 @@ fn the_page_leads_from_the_package_to_three_secured_and_monitored_machines() {
     let saved = format!("```sh\ncat >monitoring/prometheus.yml <<END\n{}END\n", page.blocks("yaml")[0]);
     page.text = page.text.replace(&format!("```yaml\n{}", page.blocks("yaml")[0]), &saved);
     let prometheus = toolchain::prometheus("prometheus");
-    let alias = format!("prometheus() {{ command {prometheus:?} --storage.tsdb.path tsdb \"$@\"; }}\n");
-    fs::write(directory.join("script"), [&alias, &page.blocks("sh").concat(), CHECKS].concat()).unwrap();
+    let alias = format!("prometheus() {{ command {prometheus:?} \"$@\"; }}\n");
+    let blocks = page.blocks("sh");
+    // A second paste of the installation must leave the running nodes alone.
+    let installation = blocks.iter().find(|block| block.contains("dpkg --install")).unwrap();
+    fs::write(directory.join("script"), [&*alias, &blocks.concat(), installation, CHECKS].concat()).unwrap();
 
     let output = run(
         "install.md",

@@ -25,7 +25,7 @@ pub enum SecurityCommand {
 One node, and a client that connects to it:
   chronik-server security init --dir secured --host broker.example --kafka 0.0.0.0:9093
   chronik-server start --config secured/node.toml &
-  chronik-server cluster health --command-config secured/admin.properties
+  chronik-server cluster health --wait --command-config secured/admin.properties
 
 Three nodes on one machine:
   chronik-server security init --dir secured --node 1=localhost:9093,localhost:5001 \\
@@ -33,7 +33,7 @@ Three nodes on one machine:
   chronik-server start --config secured/node-1/node.toml &
   chronik-server start --config secured/node-2/node.toml &
   chronik-server start --config secured/node-3/node.toml &
-  chronik-server cluster health --command-config secured/admin.properties
+  chronik-server cluster health --wait --command-config secured/admin.properties
 
 For nodes on separate machines, add --data-dir DIR, and copy only the folder node-N to each machine.
 Kafka's tools accept admin.properties as their --command-config. Anyone who has ca.key can issue a node

@@ -280,7 +280,7 @@ fn summarize(
     let properties = properties.display();
     match extends_cluster {
         false => text.push_str(&format!(
-            "Then, as the administrator:\n  chronik-server cluster health --command-config {properties}\n"
+            "Then, as the administrator:\n  chronik-server cluster health --wait --command-config {properties}\n"
         )),
         true => {
             text.push_str("Then add each node to the cluster:\n");
