@@ -17,8 +17,9 @@ from generate import Json, Workspace
 
 SEPARATOR = " | "
 # The compiler derives other traits too, but programs rarely depend on them, and they differ between its versions.
-AUTO_TRAITS = ("Send", "Sync")
-UNSTABLE_TRAITS = ("StructuralPartialEq", "TrivialClone")
+AUTO_TRAITS = ("marker::Send", "marker::Sync")
+UNSTABLE_TRAITS = ("marker::StructuralPartialEq", "clone::TrivialClone")
+STANDARD_CRATES = ("core", "alloc", "std")
 
 # The crate that defines an item, and the item's number there.
 Definition = tuple[str, int]
@@ -52,7 +53,9 @@ class Shapes:
         self.workspace = Workspace(directory)
         self.is_compared = bool(released)
         self.paths: dict[Definition, list[str]] = {}
-        self.visible: set[Definition] = set()
+        self.visible_paths: set[str] = set()
+        # The items of other crates that the workspace exports, by their path here.
+        self.foreign: dict[str, str] = {}
         for name, crate in self.workspace.crates.items():
             root = crate["index"][str(crate["root"])]
             self.collect(name, name, root, not is_hidden(root))
@@ -84,16 +87,17 @@ class Shapes:
             if entry["visibility"] != "public" or (use and use["id"] is None):
                 continue
             owner, item = self.resolve(crate, use["id"] if use else entry["id"])
-            if not item:
-                continue
-            is_shown = is_visible and not is_hidden(entry) and not is_hidden(item)
+            is_shown = is_visible and not is_hidden(entry) and not (item and is_hidden(item))
             child = path if use and use["is_glob"] else f"{path}::{(use or entry)['name']}"
-            if "module" in item["inner"]:
+            if item and "module" in item["inner"]:
                 self.collect(child, owner, item, is_shown)
             elif child != path:
-                self.paths.setdefault((owner, item["id"]), []).append(child)
+                if item:
+                    self.paths.setdefault((owner, item["id"]), []).append(child)
+                else:
+                    self.foreign[child] = self.path(crate, {"id": use["id"], "path": use["source"], "args": None})
                 if is_shown:
-                    self.visible.add((owner, item["id"]))
+                    self.visible_paths.add(child)
 
     def arguments(self, crate: str, arguments: Json | None, resolves: bool = True) -> str:
         """Formats the generic arguments of a path. Unless it `resolves` them, the result only tells whether there are any."""
@@ -115,11 +119,16 @@ class Shapes:
         return f"<{', '.join(parts)}>"
 
     def path(self, crate: str, path: Json) -> str:
-        """Formats a type's or a trait's name. Other crates' modules are left out, because they change with their versions."""
+        """Formats a type's or a trait's name.
+
+        The inner modules of other crates change with their versions. So their items have only the crate's name, or the
+        outermost module of the standard library.
+        """
         owner, item = self.resolve(crate, path["id"])
         summary = self.workspace.crates[crate]["paths"].get(str(path["id"]))
-        short = summary["path"][-1] if summary else path["path"].rpartition("::")[2]
-        name = self.names.get((owner, item["id"]), short) if item else short
+        parts = summary["path"] if summary else path["path"].split("::")
+        outermost = parts[parts[0] in STANDARD_CRATES and len(parts) > 2]
+        name = self.names.get((owner, item["id"]), parts[-1]) if item else f"{outermost}::{parts[-1]}"
         return name.removeprefix("chronik_") + self.arguments(crate, path["args"])
 
     def bounds(self, crate: str, bounds: list[Json]) -> str:
@@ -174,7 +183,8 @@ class Shapes:
             kind, body = only_entry(parameter["kind"])
             if not body.get("is_synthetic"):
                 bounds = self.bounds(crate, body["bounds"]) if kind == "type" else ""
-                parts.append(f"{parameter['name']}: {bounds}".removesuffix(": "))
+                default = f" = {self.type(crate, body['default'])}" if kind == "type" and body["default"] else ""
+                parts.append(f"{parameter['name']}: {bounds}".removesuffix(": ") + default)
         for kind, body in map(only_entry, generics["where_predicates"]):
             if kind == "bound_predicate":
                 parts.append(f"{self.type(crate, body['type'])}: {self.bounds(crate, body['bounds'])}")
@@ -191,8 +201,37 @@ class Shapes:
         pattern = f"({names})" if kind == "tuple" else f"{{{names}}}" if body else "none"
         return fields, pattern if is_exhaustive(item) and not has_private else None
 
-    def describe(self, crate: str, item: Json) -> tuple[list[str], list[tuple[Json, bool]]]:
-        """Returns the facts about an item, and its members, each with whether its `impl` block is hidden."""
+    def condition(self, crate: str, block: Json) -> str:
+        """Formats the header of an `impl` block, if the block may apply to only some of a generic type's instances."""
+        details = block["inner"]["impl"]
+        _, arguments = only_entry(details["for"].get("resolved_path", {}).get("args") or "none")
+        if details["is_synthetic"] or all("lifetime" in one for one in (arguments or {}).get("args", [])):
+            return ""
+        return f" in impl{self.generics(crate, details['generics'])} {self.type(crate, details['for'])}"
+
+    def implementation(self, crate: str, block: Json) -> list[str]:
+        """Returns the facts about a type that follow from its implementation of a trait."""
+        details = block["inner"]["impl"]
+        name = self.path(crate, details["trait"])
+        is_derived_by_compiler = details["is_synthetic"] or name in UNSTABLE_TRAITS
+        if details["blanket_impl"] or details["is_negative"] or (is_derived_by_compiler and name not in AUTO_TRAITS):
+            return []
+        members = (self.item(crate, number) for number in details["items"])
+        return [name + self.condition(crate, block)] + [
+            f"{name}::{one['name']} = {self.type(crate, one['inner']['assoc_type']['type'])}"
+            for one in members
+            if "assoc_type" in one["inner"]
+        ]
+
+    def foreign_implementers(self, crate: str, trait: Json) -> Iterator[str]:
+        """Yields a fact for each type outside the workspace that implements a trait."""
+        for details in (self.item(crate, number)["inner"]["impl"] for number in trait["implementations"]):
+            path = details["for"].get("resolved_path")
+            if not details["blanket_impl"] and not (path and self.resolve(crate, path["id"])[1]):
+                yield f"implemented for {self.type(crate, details['for'])}"
+
+    def describe(self, crate: str, item: Json) -> tuple[list[str], list[tuple[Json, Json | None]]]:
+        """Returns the facts about an item, and its members, each with its `impl` block."""
         kind, body = only_entry(item["inner"])
         generics = self.generics(crate, body["generics"]) if isinstance(body, dict) and "generics" in body else ""
         members: list[Json] = []
@@ -209,6 +248,7 @@ class Shapes:
             case "struct" | "variant":
                 members, pattern = self.fields(crate, item)
                 facts += [f"all fields: {pattern}"] if pattern else []
+                facts += [f"discriminant: {body['discriminant']['value']}"] if body.get("discriminant") else []
             case "enum":
                 members = [self.item(crate, number) for number in body["variants"]]
                 names = " ".join(sorted(variant["name"] for variant in members))
@@ -217,32 +257,37 @@ class Shapes:
                 members = [self.item(crate, number) for number in body["items"]]
                 required = [one["name"] for one in members if not one["inner"].get("function", {}).get("has_body")]
                 facts += [f"requires: {' '.join(sorted(required))}", f"extends: {self.bounds(crate, body['bounds'])}"]
+                facts += self.foreign_implementers(crate, body)
         # rustdoc does not derive these traits for a hidden type, so their absence is no change.
         facts += AUTO_TRAITS * (kind in ("struct", "enum") and is_hidden(item) and self.is_compared)
-        found = [(member, False) for member in members]
+        found: list[tuple[Json, Json | None]] = [(member, None) for member in members]
         for block in (self.item(crate, number) for number in (body["impls"] if kind in ("struct", "enum") else [])):
             details = block["inner"]["impl"]
-            if not details["trait"]:
-                found += [(self.item(crate, number), is_hidden(block)) for number in details["items"]]
-            elif not details["blanket_impl"] and not details["is_negative"]:
-                name = self.path(crate, details["trait"])
-                if name in AUTO_TRAITS or not (details["is_synthetic"] or name in UNSTABLE_TRAITS):
-                    facts.append(name)
+            if details["trait"]:
+                facts += self.implementation(crate, block)
+            else:
+                found += [(self.item(crate, number), block) for number in details["items"]]
         return facts, [one for one in found if is_public(one[0])]
 
     def walk(self, name: str, crate: str, item: Json, is_visible: bool) -> Iterator[tuple[str, list[str], bool]]:
         """Yields the name, the facts and the visibility of an item and of each of its members."""
         facts, members = self.describe(crate, item)
         yield name, facts, is_visible
-        for member, is_in_hidden_block in members:
+        for member, block in members:
             child = f"{name}{'.' if 'struct_field' in member['inner'] else '::'}{member['name']}"
-            yield from self.walk(child, crate, member, is_visible and not is_in_hidden_block and not is_hidden(member))
+            is_shown = is_visible and not is_hidden(member) and not (block and is_hidden(block))
+            yield from self.walk(child, crate, member, is_shown)
+            if block and (condition := self.condition(crate, block)):
+                yield child, [condition.strip()], is_shown
 
     def exports(self) -> dict[str, tuple[set[str], bool]]:
         """Returns the facts and the visibility of everything that is exported."""
-        exports: dict[str, tuple[set[str], bool]] = {}
+        exports = {path: ({f"same as {name}"}, path in self.visible_paths) for path, name in self.foreign.items()}
         for definition, path in self.names.items():
-            for name, facts, is_visible in self.walk(path, definition[0], self.item(*definition), definition in self.visible):
+            paths = self.paths[definition]
+            found = [(one, [f"same as {path}"], one in self.visible_paths) for one in paths if one != path]
+            found += self.walk(path, definition[0], self.item(*definition), not self.visible_paths.isdisjoint(paths))
+            for name, facts, is_visible in found:
                 # A function and a type, or the methods of two `impl` blocks, can have the same name.
                 known, was_visible = exports.get(name, (set(), False))
                 exports[name] = (known | set(facts), was_visible or is_visible)
