@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::paths;
 use crate::process::{Process, eventually};
 use crate::program::run;
-use crate::{paths, report};
 
 /// Time limit for a container to start or stop on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ pub fn is_permitted() -> bool {
     // SAFETY: geteuid takes no arguments and cannot fail.
     let is_root = unsafe { libc::geteuid() } == 0;
     if !is_root {
-        report("skipped: containers need root");
+        crate::summary::record_skip("containers need root");
     }
     is_root
 }

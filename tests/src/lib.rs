@@ -60,6 +60,7 @@ pub mod stalls;
 pub mod store;
 pub mod stored;
 pub mod subject;
+mod summary;
 pub mod toolchain;
 pub mod topics;
 pub mod transactions;

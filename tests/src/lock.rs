@@ -1,12 +1,11 @@
 //! Advisory locks between test processes and threads. The locks ensure that only one test builds a toolchain,
 //! and that no other test runs during a performance measurement. The time for which a test holds the machine's lock is its
-//! duration without the wait for other tests, and is appended to the file that `CHRONIK_TEST_TIMES` names.
+//! duration without the wait for other tests.
 
 use std::fs::File;
-use std::io::Write;
 use std::time::Instant;
 
-use crate::{admission, paths};
+use crate::{admission, paths, summary};
 
 /// A lock that is held until dropped.
 #[derive(Debug)]
@@ -22,15 +21,7 @@ struct TestTimer(Instant);
 
 impl Drop for TestTimer {
     fn drop(&mut self) {
-        let Some(path) = std::env::var_os("CHRONIK_TEST_TIMES") else { return };
-        let line =
-            format!("{:5} s  {}\n", self.0.elapsed().as_secs(), std::thread::current().name().unwrap_or("?"));
-        // A missing line must not fail the test.
-        _ = File::options()
-            .create(true)
-            .append(true)
-            .open(path)
-            .and_then(|mut file| file.write_all(line.as_bytes()));
+        summary::record_time(self.0.elapsed());
     }
 }
 

@@ -32,7 +32,7 @@ impl LoopDisk {
         let has_tools = Command::new("mkfs.btrfs").arg("--version").output().is_ok();
         let file_systems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
         if !has_tools || !file_systems.contains("btrfs") {
-            eprintln!("skipped: no btrfs on this machine");
+            crate::summary::record_skip("no btrfs on this machine");
             return None;
         }
         Self::mount_with(mebibytes, Command::new("mkfs.btrfs").args(["-q", "-f"]))
@@ -42,7 +42,7 @@ impl LoopDisk {
         toolchain::assert_test_is_ignored("root");
         // SAFETY: geteuid has no preconditions and only reads this process's user id.
         if unsafe { libc::geteuid() } != 0 {
-            eprintln!("skipped: only root can mount a small file system to fill");
+            crate::summary::record_skip("only root can mount a small file system to fill");
             return None;
         }
         let directory = paths::scratch("loopdisk");

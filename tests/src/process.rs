@@ -3,8 +3,8 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::net::TcpListener;
-use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
@@ -91,6 +91,7 @@ pub fn set_open_files(process_id: i32, soft: u64, hard: u64) -> io::Result<()> {
 pub struct Process {
     child: Child,
     name: String,
+    log: Option<PathBuf>,
 }
 
 impl Process {
@@ -99,13 +100,26 @@ impl Process {
         let output = OpenOptions::new().create(true).append(true).open(log)?;
         let errors: File = output.try_clone()?;
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
-        Self::spawn(name, command)
+        let mut process = Self::spawn(name, command)?;
+        process.log = Some(log.to_owned());
+        Ok(process)
     }
 
     /// Starts `command` without redirecting its output.
     pub fn spawn(name: &str, command: &mut Command) -> io::Result<Self> {
         die_with_parent(command);
-        Ok(Self { child: command.spawn()?, name: name.to_string() })
+        Ok(Self { child: command.spawn()?, name: name.to_string(), log: None })
+    }
+
+    /// Describes the crash, if the process has panicked or died of a fault.
+    pub fn crash(&mut self) -> Option<String> {
+        let status = self.exit_status().filter(|status| !status.success())?;
+        let log = self.log.as_ref().and_then(|path| std::fs::read(path).ok()).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        let panic = Vec::from_iter(log.lines().skip_while(|line| !line.contains("panicked at")).take(2));
+        let is_fault =
+            matches!(status.signal(), Some(libc::SIGABRT | libc::SIGSEGV | libc::SIGBUS | libc::SIGILL));
+        (is_fault || !panic.is_empty()).then(|| format!("{}, {status}: {}", self.name, panic.join(" ")))
     }
 
     /// Returns the process id.
@@ -182,6 +196,10 @@ pub fn status_kib(process_id: u32, field: &str) -> u64 {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        // The test may only time out, which `.ci/timeouts` must not take for a slow machine.
+        if let Some(crash) = self.crash() {
+            eprintln!("a child process has crashed: {crash}");
+        }
         self.kill();
     }
 }

@@ -77,7 +77,7 @@ impl Toolchain {
         assert_test_is_ignored(self.name());
         let skipped = std::env::var("CHRONIK_SKIP_CLIENTS").unwrap_or_default();
         if skipped.split(',').any(|name| name.trim() == self.name()) {
-            eprintln!("skipped: {} is listed in CHRONIK_SKIP_CLIENTS", self.name());
+            crate::summary::record_skip(&format!("{} is listed in CHRONIK_SKIP_CLIENTS", self.name()));
             return false;
         }
         DONE[self as usize].get_or_init(|| self.set_up());

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::process::Command;
+use std::time::Duration;
 
+use chronik_tests::process::Process;
 use chronik_tests::{paths, program};
 
 /// Returns the ignored tests of this program. The selection treats those of the other programs alike.
@@ -87,6 +89,7 @@ fn a_failed_test_is_repeated_only_if_every_failure_is_a_timeout() {
             "a panic in a server",
             TIMED_OUT.replace("--- log", "thread 'shard' panicked at a.rs:1:1:\n--- log"),
         ),
+        ("a crash of a server", TIMED_OUT.replace("--- log", "a child process has crashed: node 1\n--- log")),
         ("a seed", TIMED_OUT.replace("together", "simulation")),
         ("a unit test", TIMED_OUT.replace("tests/together/main.rs", "unittests src/lib.rs")),
         ("a program that crashed", format!("{TIMED_OUT}error: test failed, to rerun pass `--lib`\n")),
@@ -97,6 +100,54 @@ fn a_failed_test_is_repeated_only_if_every_failure_is_a_timeout() {
     }
 }
 
+#[test]
+fn a_crash_of_a_child_differs_from_an_ordinary_failure() {
+    let directory = paths::scratch("crashes");
+    let cases = [
+        ("kill -SEGV $$", true),
+        ("echo panicked at; exit 101", true),
+        ("exit 1", false),
+        ("kill -KILL $$", false),
+    ];
+    for (number, (script, is_crash)) in cases.into_iter().enumerate() {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).current_dir(&directory);
+        let mut child =
+            Process::start("sh", &mut command, &directory.path().join(number.to_string())).unwrap();
+        child.wait(Duration::from_secs(20)).unwrap();
+        assert_eq!(child.crash().is_some(), is_crash, "{script}");
+    }
+}
+
+#[test]
+fn a_filter_that_matches_no_test_fails() {
+    let directory = paths::scratch("filters");
+    // Stands in for Cargo's list of tests, which has one test.
+    let cargo = directory.path().join("cargo");
+    let list = r#"case "$*" in *--exact*known* | *--list | *on_demand_ | *" suite") echo 'suite::known: test' ;; esac"#;
+    program::run(
+        "install",
+        Command::new("sh").args(["-c", r#"echo "$0" >"$1"; chmod +x "$1""#, list]).arg(&cargo),
+    );
+    let names = |name: &str, text: &str| {
+        fs::write(directory.path().join(name), text).unwrap();
+        format!("tests/run-ignored --list --only {}", directory.path().join(name).display())
+    };
+    for (line, is_accepted) in [
+        ("tests/require-tests suite known", true),
+        ("tests/require-tests suite missing", false),
+        ("tests/run-ignored --list suite", true),
+        ("tests/run-ignored --list missing", false),
+        (&names("known", "suite::known\n"), true),
+        (&names("both", "suite::known\nsuite::missing\n"), false),
+    ] {
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("PATH={}:$PATH {line}", directory.path().display())]);
+        let output = command.current_dir(paths::repository()).output().unwrap();
+        assert_eq!(output.status.code(), Some(if is_accepted { 0 } else { 2 }), "{line}: {output:?}");
+    }
+}
+
 const RELEASED_SOURCE: &str = "
 #[derive(Clone)]
 pub struct Closed { pub count: u32 }
@@ -104,6 +155,15 @@ pub struct Open { pub count: u32, private: u8 }
 pub enum Mode { Fast, Slow(u8) }
 pub trait Sink { fn put(&self); }
 impl Open { pub fn add(&mut self, amount: u32) -> Option<Mode> { None } }
+impl Iterator for Open { type Item = i8; fn next(&mut self) -> Option<Self::Item> { None } }
+pub trait Marker {}
+impl Marker for i16 {}
+pub fn check(order: std::cmp::Ordering) -> Result<(), std::io::Error> { Ok(()) }
+pub struct Boxed<T = u64>(T);
+impl<T> Boxed<T> { pub fn get(&self) {} }
+pub enum Code { Low = 1 }
+pub use inner::Twice;
+pub mod inner { pub struct Twice; }
 ";
 
 #[test]
@@ -140,8 +200,19 @@ fn the_check_of_exports_fails_on_exactly_the_changes_that_break_a_program() {
         ("private: u8", "private: std::rc::Rc<u8>", Some("library::Open has changed")),
         ("fn put(&self);", "fn put(&self); fn end(&self);", Some("library::Sink has changed")),
         ("pub fn add", "fn add", Some("library::Open::add is released, but no longer exported")),
-        ("pub trait", "pub fn more() {} pub trait", Some("library::more is new")),
-        ("pub trait", "#[doc(hidden)] pub fn more() {} pub trait", None),
+        ("pub trait Sink", "pub fn more() {} pub trait Sink", Some("library::more is new")),
+        ("pub trait Sink", "#[doc(hidden)] pub fn more() {} pub trait Sink", None),
+        ("io::Error", "fmt::Error", Some("library::check has changed")),
+        ("cmp::Ordering", "sync::atomic::Ordering", Some("library::check has changed")),
+        ("Item = i8", "Item = i64", Some("library::Open has changed")),
+        ("impl Marker for i16 {}", "", Some("library::Marker has changed")),
+        ("<T = u64>", "<T>", Some("library::Boxed has changed")),
+        ("impl<T> Boxed", "impl<T: Copy> Boxed", Some("library::Boxed::get has changed")),
+        ("impl<T> Boxed<T>", "impl Boxed<u8>", Some("library::Boxed::get has changed")),
+        ("Low = 1", "Low = 2", Some("library::Code::Low has changed")),
+        ("pub mod inner", "mod inner", Some("library::inner::Twice is released, but no longer exported")),
+        ("pub mod inner", "pub use inner::Twice as Again; pub mod inner", Some("library::Again is new")),
+        ("pub mod inner", "pub use std::fs::File; pub mod inner", Some("library::File is new")),
         ("amount: u32", "renamed: u32", None),
         ("private: u8", "private: u16, other: u8", None),
         ("pub enum Mode", "pub type Mode = Speed; #[doc(hidden)] pub enum Speed", None),
