@@ -73,6 +73,7 @@ fn finish(cluster: &Cluster, load: Load) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_command_does_what_the_status_suggests() {
     let _machine = lock::machine_shared();
     let cluster = Cluster::start_with("balancer-command", options(&[2, 2, 2]).without_leader_rebalance());
@@ -160,6 +161,7 @@ fn on_demand_writes_the_fixture() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_move_stored_by_an_earlier_version_is_still_the_balancers() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::prepare("balancer-stored", options(&[1, 2, 1, 1]));
@@ -171,6 +173,7 @@ fn a_move_stored_by_an_earlier_version_is_still_the_balancers() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn commands_wait_for_a_running_copy() {
     let _machine = lock::machine_shared();
     let cluster = start_slow_copy("balancer-commands");
@@ -233,6 +236,7 @@ fn an_operators_throttle_does_not_slow_the_balancers_copies() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn copies_are_throttled_outlast_their_controller_and_stop_when_it_is_turned_off() {
     let _machine = lock::machine_shared();
     let mut cluster = start_slow_copy("balancer-off");

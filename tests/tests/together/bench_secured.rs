@@ -22,6 +22,7 @@ fn bench(directory: &Path, arguments: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn every_native_client_mode_works_with_a_secured_node() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("bench-secured");

@@ -44,6 +44,7 @@ fn every_shard_leads_its_share() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn rebalance_repairs_leaders_that_share_a_shard() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("rebalance", Options::default().shards(&[3, 3, 3]));

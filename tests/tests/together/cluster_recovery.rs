@@ -27,6 +27,7 @@ fn assert_intact(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn all_nodes_return_at_new_addresses() {
     let _machine = lock::machine_shared();
     let mut cluster = start_with_records("new-addresses");
@@ -48,6 +49,7 @@ fn all_nodes_return_at_new_addresses() {
 /// Mimics a rolling restart of a Kubernetes StatefulSet with ephemeral volumes: each node is wiped as soon as
 /// the previous node is ready.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn rolling_restart_gated_on_readiness_loses_nothing_on_empty_disks() {
     let _machine = lock::machine_shared();
     let mut cluster = start_with_records("rollout");

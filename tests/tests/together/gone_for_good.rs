@@ -81,6 +81,7 @@ fn assert_everyone_has_a_coordinator(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_rack_is_gone_and_its_nodes_are_replaced_or_removed() {
     let _machine = lock::machine_shared();
     let mut cluster = start("rack-gone");
@@ -127,6 +128,7 @@ fn a_rack_is_gone_and_its_nodes_are_replaced_or_removed() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_replicas_of_an_unregistered_node_are_replaced() {
     let _machine = lock::machine_shared();
     let mut cluster = start("unregistered-drain");
@@ -211,6 +213,7 @@ fn an_unclean_election_recovers_only_partitions_without_a_majority() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn one_node_continues_alone_with_every_coordinator() {
     let _machine = lock::machine_shared();
     let mut cluster = start("majority-gone");

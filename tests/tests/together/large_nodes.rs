@@ -139,6 +139,7 @@ fn compaction_of_highly_compressed_batches_stays_within_the_memory() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn requests_with_very_many_elements_stay_within_the_memory() {
     const ELEMENTS: i32 = 100_000;
     let _machine = lock::machine_shared();

@@ -13,6 +13,7 @@ use chronik_tests::records::batch;
 use chronik_tests::topics::create;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn health_names_a_node_that_is_down() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("health-example", Options::five_nodes());

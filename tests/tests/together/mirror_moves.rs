@@ -77,6 +77,7 @@ fn partitions_that_end_in_a_marker_delay_nothing_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_group() {
     let _machine = lock::machine_shared();
     let source =

@@ -111,6 +111,7 @@ pub(super) fn committed_offsets(bootstrap: &str, group: &str) -> Vec<i64> {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn cluster_migration_survives_a_kill_and_preserves_offsets() {
     let _machine = lock::machine_shared();
     let source = Broker::start("move-source");
@@ -250,6 +251,7 @@ fn a_leader_that_is_isolated_during_a_failover_appends_nothing_later() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_mirror_follows_the_log_start_and_stops_at_a_source_that_has_changed() {
     let _machine = lock::machine_shared();
     let mut source = Broker::start("changed-source");

@@ -18,6 +18,7 @@ const TEXT_ENCODERS: [fn(&str) -> Vec<u8>; 3] = [
 ];
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn files_are_read_as_any_editor_saves_them() {
     let _machine = lock::machine_shared();
     let mut cluster = SecuredCluster::start("saved-files", &Options::nodes(1));

@@ -88,6 +88,7 @@ fn a_pool_of_size_zero_keeps_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn reused_files_survive_kills_and_are_read_on_every_runtime() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("segment-pool", Options::default().every_runtime());

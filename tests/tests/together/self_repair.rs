@@ -81,11 +81,13 @@ fn scrub_finds_corruption_and_one_intact_copy_repairs_it() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn no_record_is_lost_if_the_only_active_segment_is_removed() {
     assert_records_outlast_the_active_segment(false);
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn no_record_is_lost_if_the_only_active_segment_is_replaced_by_a_copy() {
     assert_records_outlast_the_active_segment(true);
 }

@@ -263,6 +263,7 @@ fn retention_deletes_acquired_released_and_unread_records() {
 /// Each round has ten records. Four are accepted, two are released, and four are still acquired when a node
 /// fails.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
     let _machine = lock::machine_shared();
     let options =

@@ -136,6 +136,7 @@ fn on_demand_writes_the_replicas_that_were_given_up() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_stored_recovery_ends_with_all_its_replicas_and_keeps_the_files_of_a_survivor() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::prepare("stored-recovery", recovery_options());
@@ -155,6 +156,7 @@ fn a_stored_recovery_ends_with_all_its_replicas_and_keeps_the_files_of_a_survivo
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_stored_cluster_remembers_its_repairs() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::prepare("stored-repairs", repair_options());

@@ -117,6 +117,7 @@ fn wait_for_warning(broker: &Broker, text: &str) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn copies_beside_the_running_cluster_delete_nothing() {
     let fixture = Fixture::new();
     let mut live = fixture.start("live", &[]);
@@ -146,6 +147,7 @@ fn copies_beside_the_running_cluster_delete_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_snapshot_beside_its_running_original_neither_deletes_nor_misleads_a_restore() {
     let fixture = Fixture::new();
     let mut live = fixture.start("live", &[]);
@@ -204,6 +206,7 @@ fn tiered_objects_next_to_a_missing_one_are_restored_or_kept() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restore_returns_the_history_after_a_rollback_of_the_disks() {
     let fixture = Fixture::new();
     let mut broker = fixture.start("data", &[]);
@@ -241,6 +244,7 @@ fn a_restore_returns_the_history_after_a_rollback_of_the_disks() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restore_with_missing_and_corrupt_objects_is_harmless_and_repeatable() {
     let fixture = Fixture::new();
     let old = fixture.start("old", &[("log.retention.ms", "-1")]);
@@ -320,6 +324,7 @@ fn a_restore_keeps_transactions_whole_and_deletions_deleted_and_stops_the_old_cl
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn lost_objects_and_backups_are_uploaded_again() {
     let fixture = Fixture::new();
     let mut broker = fixture.start("old", &[]);
@@ -375,6 +380,7 @@ fn restarts_and_future_timestamps_do_not_delay_uploads() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn uploaded_segments_that_an_operator_has_removed_are_read_from_the_store_after_a_repair() {
     let fixture = Fixture::new();
     let mut broker = fixture.start("data", &[]);

@@ -283,6 +283,7 @@ fn lose_a_restored_partition(are_objects_gone: bool) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered-restore");

@@ -153,6 +153,7 @@ fn write_transactions(broker: &Broker, topic: &str) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_corrupt_object_is_reported_and_never_skipped() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered");
@@ -206,6 +207,7 @@ fn a_corrupt_object_is_reported_and_never_skipped() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_with_another_store_or_none_uploads_and_deletes_nothing() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered");

@@ -5,6 +5,7 @@ use chronik_tests::process::Process;
 use super::*;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_failed_search_by_time_does_not_reset_a_group_to_the_end() {
     let _machine = lock::machine_shared();
     let mut cluster = start("failed-time-search");
@@ -18,6 +19,7 @@ fn a_failed_search_by_time_does_not_reset_a_group_to_the_end() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_earlier_plan_moves_no_replica_to_a_node_that_was_drained_meanwhile() {
     let _machine = lock::machine_shared();
     let mut cluster = start("outdated-plan");
@@ -42,6 +44,7 @@ fn an_earlier_plan_moves_no_replica_to_a_node_that_was_drained_meanwhile() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_rebalance_elects_no_preferred_leader_that_is_down() {
     let _machine = lock::machine_shared();
     let mut cluster = start("rebalance-beside-dead-node");

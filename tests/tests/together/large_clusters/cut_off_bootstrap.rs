@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn commands_switch_from_a_bootstrap_node_that_is_cut_off() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("cut-off-bootstrap", Options::five_nodes().with_proxies());
@@ -47,6 +48,7 @@ fn commands_switch_from_a_bootstrap_node_that_is_cut_off() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn commands_do_not_name_a_leader_that_has_stepped_down() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("former-leader", Options::five_nodes().with_proxies());
@@ -65,6 +67,7 @@ fn commands_do_not_name_a_leader_that_has_stepped_down() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn commands_do_not_name_a_leader_that_has_restarted_with_a_corrupt_replica() {
     let _machine = lock::machine_shared();
     let mut cluster = start("corrupt-leader");

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_deletion_warns_only_if_unreachable_nodes_have_the_majority_of_a_partition() {
     let _machine = lock::machine_shared();
     let mut cluster = start("deleted-topic");

@@ -9,6 +9,7 @@ use kafka_protocol::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use super::*;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_was_given_up_and_removed_while_paused_exits_and_keeps_its_files() {
     let _machine = lock::machine_shared();
     let mut cluster = start("removed-while-paused");
@@ -40,6 +41,7 @@ fn a_node_that_was_given_up_and_removed_while_paused_exits_and_keeps_its_files()
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_only_copy_on_an_unregistered_node_can_be_read_after_a_recovery() {
     let _machine = lock::machine_shared();
     let mut cluster = start("unregistered-only-copy");
@@ -62,6 +64,7 @@ fn the_only_copy_on_an_unregistered_node_can_be_read_after_a_recovery() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_second_cluster_of_a_founder_without_its_disk_is_critical_and_harms_no_record() {
     let _machine = lock::machine_shared();
     let options = Options { settings: Vec::new(), ..Options::default().shards(&[5]) };
@@ -95,6 +98,7 @@ fn a_second_cluster_of_a_founder_without_its_disk_is_critical_and_harms_no_recor
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_is_drained_and_removed_stops_by_itself() {
     let _machine = lock::machine_shared();
     let mut cluster = start("drained-and-removed");
@@ -108,6 +112,7 @@ fn a_node_that_is_drained_and_removed_stops_by_itself() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_has_left_the_metadata_quorum_gets_no_new_partitions() {
     let _machine = lock::machine_shared();
     let mut cluster = start("removed-voter");
@@ -141,6 +146,7 @@ fn a_node_that_has_left_the_metadata_quorum_gets_no_new_partitions() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn no_running_node_is_removed_while_the_metadata_quorum_needs_it() {
     let _machine = lock::machine_shared();
     let mut cluster = start("last-majority");
@@ -157,6 +163,7 @@ fn no_running_node_is_removed_while_the_metadata_quorum_needs_it() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_is_recovered_as_a_cluster_of_its_own_stops_no_other_node() {
     let _machine = lock::machine_shared();
     let mut cluster = start("recovered-alone");
@@ -178,6 +185,7 @@ fn a_node_that_is_recovered_as_a_cluster_of_its_own_stops_no_other_node() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_restarts_without_an_active_controller_takes_no_partition_from_its_clients() {
     let _machine = lock::machine_shared();
     let options = Options::five_nodes().kafka("leader.imbalance.check.interval.seconds", "1");

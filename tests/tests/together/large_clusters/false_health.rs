@@ -7,6 +7,7 @@ use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse};
 use super::*;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_names_a_leader_that_only_the_others_reach_and_still_counts_dead_nodes() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("partial-network", Options::five_nodes().with_proxies());
@@ -44,6 +45,7 @@ fn a_node_names_a_leader_that_only_the_others_reach_and_still_counts_dead_nodes(
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn no_node_names_a_leader_that_has_stepped_down_or_restarted() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("resigned-leader", Options::five_nodes().with_proxies());
@@ -74,6 +76,7 @@ fn no_node_names_a_leader_that_has_stepped_down_or_restarted() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovery_fails_while_another_selected_partition_has_no_leader() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("partly-recovered", Options::five_nodes().with_proxies());
@@ -89,6 +92,7 @@ fn a_recovery_fails_while_another_selected_partition_has_no_leader() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restarted_node_is_unready_while_a_voter_that_a_move_has_added_is_behind() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("added-voter", Options::five_nodes().with_proxies());

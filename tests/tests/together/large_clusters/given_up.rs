@@ -5,11 +5,13 @@ use super::*;
 
 /// That replica's log is longer, so on a compacted topic it lacks the values that lost records have replaced.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_was_given_up_repairs_the_recovered_copy_only_without_compaction() {
     [false, true].into_iter().for_each(return_given_up_replicas);
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_was_given_up_repairs_a_copy_whose_oldest_records_have_been_deleted() {
     let _machine = lock::machine_shared();
     let mut cluster = start("given-up-after-retention");
@@ -35,6 +37,7 @@ fn a_replica_that_was_given_up_repairs_a_copy_whose_oldest_records_have_been_del
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_was_given_up_supplies_no_batch_that_it_has_compacted() {
     let _machine = lock::machine_shared();
     let mut cluster = start("given-up-and-compacted");
@@ -134,6 +137,7 @@ fn return_given_up_replicas(is_compacted: bool) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn replicas_that_were_given_up_stay_until_the_refill_is_complete() {
     let _machine = lock::machine_shared();
     let mut cluster = start_slow_refill("returned-copies", &[1, 4, 5]);
@@ -157,6 +161,7 @@ fn replicas_that_were_given_up_stay_until_the_refill_is_complete() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_was_given_up_serves_no_client_although_it_is_the_only_voter() {
     let _machine = lock::machine_shared();
     let mut cluster = start_slow_refill("returned-sole-voter", &[1, 4, 5]);
@@ -180,6 +185,7 @@ fn a_replica_that_was_given_up_serves_no_client_although_it_is_the_only_voter() 
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_was_given_up_and_returns_corrupt_is_left_to_the_operator() {
     let _machine = lock::machine_shared();
     let mut cluster = start_slow_refill("returned-corrupt", &[1, 4, 5]);
@@ -196,6 +202,7 @@ fn a_replica_that_was_given_up_and_returns_corrupt_is_left_to_the_operator() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_was_given_up_can_be_repaired_for_a_second_recovery() {
     let _machine = lock::machine_shared();
     let mut cluster = start_slow_refill("returned-and-repaired", &[1, 4, 5]);

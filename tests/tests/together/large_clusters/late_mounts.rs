@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_first_health_report_after_a_mount_has_it_and_the_new_disk_stays_untouched() {
     let _machine = lock::machine_shared();
     let mut cluster = start("hidden-directories");
@@ -32,6 +33,7 @@ fn the_first_health_report_after_a_mount_has_it_and_the_new_disk_stays_untouched
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn nodes_on_replaced_directories_are_named_while_there_is_no_active_controller() {
     let _machine = lock::machine_shared();
     let mut cluster = start("replaced-directories");
@@ -76,6 +78,7 @@ fn nodes_on_replaced_directories_are_named_while_there_is_no_active_controller()
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_original_under_a_disk_that_it_was_copied_to_never_serves_or_votes() {
     let _machine = lock::machine_shared();
     let mut cluster = start("copied-directories");
@@ -123,6 +126,7 @@ fn the_original_under_a_disk_that_it_was_copied_to_never_serves_or_votes() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_outdated_copy_elects_no_leader_with_a_node_that_has_missed_its_start() {
     let _machine = lock::machine_shared();
     let mut cluster = start("copy-and-lagging-node");
@@ -175,6 +179,7 @@ fn wait_until_named(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_does_not_start_without_the_disk_of_its_partition_files() {
     let _machine = lock::machine_shared();
     let mut cluster = start("late-partition-files");

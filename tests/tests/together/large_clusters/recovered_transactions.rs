@@ -49,6 +49,7 @@ fn end_transaction(cluster: &mut Cluster, producer: &mut TransactionalProducer, 
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovered_transaction_coordinator_gives_out_no_epoch_again() {
     let _machine = lock::machine_shared();
     for is_offline in [false, true] {
@@ -71,6 +72,7 @@ fn a_recovered_transaction_coordinator_gives_out_no_epoch_again() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_repaired_transaction_coordinator_gives_out_no_epoch_again() {
     let _machine = lock::machine_shared();
     let options =
@@ -126,6 +128,7 @@ pub(super) fn lose_wals(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn deleted_and_aborted_records_do_not_return_when_the_wal_is_lost() {
     let _machine = lock::machine_shared();
     let (mut cluster, mut producer) = start_alone("deleted-without-wal", Options::default(), &SMALL_SEGMENTS);
@@ -145,6 +148,7 @@ fn deleted_and_aborted_records_do_not_return_when_the_wal_is_lost() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn aborted_records_stay_aborted_when_their_deletion_is_lost_with_the_wal() {
     let _machine = lock::machine_shared();
     let (mut cluster, mut producer) = start_alone("deletion-in-wal", Options::default(), &SMALL_SEGMENTS);
@@ -178,6 +182,7 @@ fn aborted_records_stay_aborted_when_their_deletion_is_lost_with_the_wal() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_commands_name_the_newest_offsets_that_are_lost_with_a_wal() {
     let _machine = lock::machine_shared();
     let (mut cluster, _) = start_alone("announced-without-wal", Options::default(), &SMALL_SEGMENTS);
@@ -204,6 +209,7 @@ fn the_commands_name_the_newest_offsets_that_are_lost_with_a_wal() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_partition_that_was_restarted_empty_keeps_its_leader_epoch_when_the_wal_is_lost() {
     let _machine = lock::machine_shared();
     let mut cluster = start("epoch-without-wal");
@@ -227,6 +233,7 @@ fn a_partition_that_was_restarted_empty_keeps_its_leader_epoch_when_the_wal_is_l
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovered_transaction_coordinator_commits_no_transaction_that_it_may_not_know_whole() {
     let _machine = lock::machine_shared();
     // The surviving copy has the previous transaction of the same epoch, or only the first partition of this one.
@@ -289,6 +296,7 @@ fn a_recovered_transaction_coordinator_commits_no_transaction_that_it_may_not_kn
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_next_transaction_does_not_commit_records_whose_abort_marker_was_lost() {
     [true, false].into_iter().for_each(lose_an_abort_marker);
 }
@@ -358,6 +366,7 @@ fn commit_and_stop(cluster: &mut Cluster, producer: &mut TransactionalProducer) 
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_repaired_log_has_the_same_open_transactions_on_every_replica() {
     let _machine = lock::machine_shared();
     let (mut cluster, mut producer) = start_with_open_transaction("marker-cut-off");
@@ -373,6 +382,7 @@ fn a_repaired_log_has_the_same_open_transactions_on_every_replica() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_transaction_that_has_ended_in_a_lost_segment_blocks_no_consumer_after_the_repair() {
     let _machine = lock::machine_shared();
     let (mut cluster, mut producer) = start_with_open_transaction("marker-in-lost-segment");
@@ -397,6 +407,7 @@ fn a_transaction_that_has_ended_in_a_lost_segment_blocks_no_consumer_after_the_r
 
 /// `kafka-transactions find-hanging --broker-id` needs this.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn every_replica_describes_its_open_transactions() {
     let _machine = lock::machine_shared();
     let (mut cluster, _producer) = start_with_open_transaction("describe-on-followers");

@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
 use super::*;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovered_copy_is_repaired_from_the_other_survivors() {
     let _machine = lock::machine_shared();
     let mut cluster = start("corrupt-survivor");
@@ -38,6 +39,7 @@ fn a_recovered_copy_is_repaired_from_the_other_survivors() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovery_names_the_offset_from_which_a_former_leader_has_unacknowledged_records() {
     let _machine = lock::machine_shared();
     let mut options = Options::five_nodes();
@@ -63,6 +65,7 @@ fn a_recovery_names_the_offset_from_which_a_former_leader_has_unacknowledged_rec
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_chosen_copy_that_cannot_be_repaired_gives_way_to_an_intact_survivor() {
     let _machine = lock::machine_shared();
     let mut cluster = start("unrepairable-choice");
@@ -128,6 +131,7 @@ fn a_chosen_copy_that_cannot_be_repaired_gives_way_to_an_intact_survivor() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovery_names_and_keeps_a_corrupt_copy_that_has_more_records() {
     let _machine = lock::machine_shared();
     let mut cluster = start("fuller-corrupt-copy");
@@ -161,6 +165,7 @@ fn a_recovery_names_and_keeps_a_corrupt_copy_that_has_more_records() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovered_partition_does_not_wait_for_throttled_moves() {
     let _machine = lock::machine_shared();
     let options =
@@ -185,6 +190,7 @@ fn a_recovered_partition_does_not_wait_for_throttled_moves() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_given_up_node_that_resumes_deletes_no_object_of_the_recovered_partition() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("resumed-sweep-bucket");
@@ -212,6 +218,7 @@ fn a_given_up_node_that_resumes_deletes_no_object_of_the_recovered_partition() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_survivor_without_records_does_not_discard_the_objects() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("empty-survivor-bucket");
@@ -236,6 +243,7 @@ fn a_survivor_without_records_does_not_discard_the_objects() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_corrupt_sole_survivor_continues_after_log_repair() {
     let _machine = lock::machine_shared();
     for is_found_at_startup in [true, false] {
@@ -274,6 +282,7 @@ fn a_corrupt_sole_survivor_continues_after_log_repair() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_partial_copy_that_ends_before_its_log_start_is_not_continued() {
     let _machine = lock::machine_shared();
     let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "10000");
@@ -305,6 +314,7 @@ fn a_partial_copy_that_ends_before_its_log_start_is_not_continued() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn nodes_that_were_given_up_while_paused_acknowledge_nothing() {
     let _machine = lock::machine_shared();
     let mut cluster = start("thawed");
@@ -333,6 +343,7 @@ fn nodes_that_were_given_up_while_paused_acknowledge_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_second_recovery_continues_from_the_copy_that_the_first_has_not_chosen() {
     let _machine = lock::machine_shared();
     let options = Options::five_nodes().shards(&[5; 7]).kafka("follower.replication.throttled.rate", "10000");
@@ -387,6 +398,7 @@ pub(super) fn start_slow_refill(name: &str, nodes: &[i32]) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn operators_do_not_lower_the_replication_factor_of_a_recovered_partition_by_accident() {
     let _machine = lock::machine_shared();
     let mut cluster = start_slow_refill("changed-refill", &[1, 2, 4, 5]);
@@ -414,6 +426,7 @@ fn operators_do_not_lower_the_replication_factor_of_a_recovered_partition_by_acc
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replication_factor_that_is_set_during_a_refill_stays() {
     let _machine = lock::machine_shared();
     // Three replicas are assigned at this step, and four at the next.
@@ -432,6 +445,7 @@ fn a_replication_factor_that_is_set_during_a_refill_stays() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_is_recovered_alone_leads_a_partition_that_was_recovered_elsewhere() {
     let _machine = lock::machine_shared();
     let mut cluster = start("recovered-twice");
@@ -467,6 +481,7 @@ pub(super) fn recover_on_node_3(cluster: &mut Cluster, topic: &str) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovered_tiered_partition_starts_after_the_objects_that_its_lost_leader_has_deleted() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("recovered-bucket");
@@ -497,6 +512,7 @@ fn a_recovered_tiered_partition_starts_after_the_objects_that_its_lost_leader_ha
 
 /// The chosen copy may have received batches from which its leader had removed the values that lost records replaced.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_recovery_of_a_compacted_partition_keeps_the_files_of_the_other_survivor() {
     let _machine = lock::machine_shared();
     let mut cluster = start("compacted-survivor");

@@ -22,6 +22,7 @@ fn repair_nodes_1_and_2(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
     let _machine = lock::machine_shared();
     let mut cluster = start_repaired("refill");
@@ -42,6 +43,7 @@ fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_partition_with_two_replicas_has_a_leader_while_one_is_refilled() {
     let _machine = lock::machine_shared();
     let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "1000");
@@ -62,6 +64,7 @@ fn a_partition_with_two_replicas_has_a_leader_while_one_is_refilled() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_cancelled_move_first_repairs_the_only_replica_from_what_it_has_copied() {
     let _machine = lock::machine_shared();
     for (offset, is_copied, is_target_down) in [(0, true, false), (0, true, true), (3, false, false)] {
@@ -113,6 +116,7 @@ fn start_slow_move(name: &str, count: u64, prepare: impl Fn(&mut Cluster)) -> Cl
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_target_of_a_cancelled_move_refills_a_source_that_was_repaired() {
     let _machine = lock::machine_shared();
     for is_target_down in [false, true] {
@@ -136,6 +140,7 @@ fn the_target_of_a_cancelled_move_refills_a_source_that_was_repaired() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_empty_directory_waits_while_the_target_of_a_move_may_have_the_only_intact_segment() {
     let _machine = lock::machine_shared();
     let mut cluster = start_slow_move("late-learner", 1, |cluster| fill_segments(cluster, &[1]));
@@ -157,6 +162,7 @@ fn an_empty_directory_waits_while_the_target_of_a_move_may_have_the_only_intact_
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_throttle_does_not_keep_the_target_of_a_move_from_repairing_a_compacted_source() {
     let _machine = lock::machine_shared();
     let mut cluster = start_slow_move("compacted-source", 1, |cluster| {
@@ -179,6 +185,7 @@ fn a_throttle_does_not_keep_the_target_of_a_move_from_repairing_a_compacted_sour
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_new_replica_does_not_bring_back_records_whose_deletion_a_repair_has_discarded() {
     let _machine = lock::machine_shared();
     let mut cluster = start("discarded-deletion");
@@ -203,6 +210,7 @@ fn a_new_replica_does_not_bring_back_records_whose_deletion_a_repair_has_discard
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_earlier_files_of_a_replica_stay_if_its_refill_is_given_up() {
     let _machine = lock::machine_shared();
     let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "1000");
@@ -225,6 +233,7 @@ fn the_earlier_files_of_a_replica_stay_if_its_refill_is_given_up() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_dies_before_a_refill_can_be_drained() {
     let _machine = lock::machine_shared();
     let mut cluster = start_repaired("refill-and-drain");
@@ -238,6 +247,7 @@ fn a_node_that_dies_before_a_refill_can_be_drained() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn replicas_that_have_agreed_on_their_log_start_do_not_wait_for_each_other_again() {
     let _machine = lock::machine_shared();
     let mut cluster = start_repaired("agreed-start");
@@ -254,6 +264,7 @@ fn replicas_that_have_agreed_on_their_log_start_do_not_wait_for_each_other_again
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_empty_directory_waits_while_its_disk_may_have_the_only_intact_segment() {
     let _machine = lock::machine_shared();
     for is_disk_lost in [false, true] {
@@ -297,6 +308,7 @@ fn an_empty_directory_waits_while_its_disk_may_have_the_only_intact_segment() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_object_store_does_not_hide_that_replicas_were_repaired() {
     let _machine = lock::machine_shared();
     let tiered = ("remote.storage.enable", "true");
@@ -335,6 +347,7 @@ fn an_object_store_does_not_hide_that_replicas_were_repaired() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_end_of_tiering_under_a_repaired_leader_keeps_the_intact_replicas_records() {
     let _machine = lock::machine_shared();
     let (bucket, mut options) = (paths::scratch("untiered-bucket"), Options::five_nodes());
@@ -365,6 +378,7 @@ fn the_end_of_tiering_under_a_repaired_leader_keeps_the_intact_replicas_records(
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_share_group_waits_for_the_records_that_a_repaired_leader_lacks() {
     let _machine = lock::machine_shared();
     let options =
@@ -393,6 +407,7 @@ fn a_share_group_waits_for_the_records_that_a_repaired_leader_lacks() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn deleted_records_are_not_awaited_from_a_node_that_is_down() {
     let _machine = lock::machine_shared();
     let mut cluster = start("deleted-to-the-end");
@@ -411,6 +426,7 @@ fn deleted_records_are_not_awaited_from_a_node_that_is_down() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn repaired_replicas_stop_waiting_for_a_node_that_is_named_as_dead() {
     let _machine = lock::machine_shared();
     for is_replaced in [true, false] {
@@ -439,6 +455,7 @@ fn repaired_replicas_stop_waiting_for_a_node_that_is_named_as_dead() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn new_replicas_of_a_log_that_was_cut_before_its_last_move_can_elect_a_leader() {
     let _machine = lock::machine_shared();
     let mut cluster = start("cut-before-a-move");

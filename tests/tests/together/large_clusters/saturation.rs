@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn batches_that_take_longer_than_an_election_to_reach_a_follower_are_acknowledged() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("saturated-network", Options::five_nodes().with_proxies());

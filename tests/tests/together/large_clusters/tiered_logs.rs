@@ -68,6 +68,7 @@ fn check_new_records(cluster: &mut Cluster, leader: i32) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_copy_that_was_catching_up_continues_after_the_objects_that_it_lists() {
     let _machine = lock::machine_shared();
     let (mut cluster, _bucket) = start_tiered("tiered-learner");
@@ -85,6 +86,7 @@ fn a_copy_that_was_catching_up_continues_after_the_objects_that_it_lists() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_log_that_a_repair_has_cut_continues_after_the_objects_that_it_lists() {
     let _machine = lock::machine_shared();
     let (mut cluster, _bucket) = start_tiered("tiered-repair");
@@ -96,6 +98,7 @@ fn a_log_that_a_repair_has_cut_continues_after_the_objects_that_it_lists() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_log_that_waits_for_the_store_is_reported_and_skips_nothing() {
     let _machine = lock::machine_shared();
     let (mut cluster, bucket) = start_tiered("tiered-unmounted");
@@ -122,6 +125,7 @@ fn a_log_that_waits_for_the_store_is_reported_and_skips_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_transaction_keeps_its_outcome_if_the_object_with_its_marker_is_lost() {
     let _machine = lock::machine_shared();
     for (commits, is_missing) in [(true, true), (true, false), (false, true), (false, false)] {
@@ -169,6 +173,7 @@ fn a_transaction_keeps_its_outcome_if_the_object_with_its_marker_is_lost() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_idle_partition_whose_records_are_only_in_the_store_keeps_them_when_its_wal_is_lost() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("idle-without-wal-bucket");
@@ -184,6 +189,7 @@ fn an_idle_partition_whose_records_are_only_in_the_store_keeps_them_when_its_wal
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_is_recovered_alone_stops_listing_deleted_objects_before_it_takes_over_the_store() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("outdated-list-bucket");
@@ -212,6 +218,7 @@ fn a_node_that_is_recovered_alone_stops_listing_deleted_objects_before_it_takes_
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_that_has_missed_the_end_of_tiering_serves_the_records_on_its_disk() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("missed-end-bucket");
@@ -263,6 +270,7 @@ fn a_node_that_has_missed_the_end_of_tiering_serves_the_records_on_its_disk() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn segments_stay_until_another_node_finds_their_objects() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("private-buckets");
@@ -312,6 +320,7 @@ fn segments_stay_until_another_node_finds_their_objects() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_cannot_find_its_objects_is_not_drained() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("unshared-bucket");
@@ -348,6 +357,7 @@ fn a_replica_that_cannot_find_its_objects_is_not_drained() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_log_continues_without_an_object_that_is_missing() {
     let _machine = lock::machine_shared();
     let (mut cluster, bucket) = start_tiered("tiered-missing");
@@ -370,6 +380,7 @@ fn a_log_continues_without_an_object_that_is_missing() {
 
 /// If tiered storage were disabled too, the objects would be deleted next.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_cut_off_leader_deletes_no_segment_by_a_local_retention_that_was_lifted() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("tiered-outdated-bucket");

@@ -39,6 +39,7 @@ fn assert_startup_fails(fixture: &mut Fixture, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_single_node_names_the_file_and_the_remedy_and_repairs_a_lost_wal() {
     let _machine = lock::machine_shared();
     let mut fixture = Fixture::new(1);

@@ -10,6 +10,7 @@ use chronik_tests::transactions::{GROUP_KEY_TYPE, find_coordinator};
 use chronik_tests::web::{Browser, TIMEOUT, commit_offset};
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn one_console_shows_all_nodes_through_a_pause_a_kill_and_a_restart() {
     let _machine = lock::machine_shared();
     let options = Options {
