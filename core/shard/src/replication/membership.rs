@@ -265,7 +265,7 @@ impl Replication {
         let learners = configuration.get_learners().iter().copied().map(PeerId);
         let is_waiting = |learner| {
             is_waiting_learner(context, group, learner)
-                || context.node_of(group, learner).is_some_and(|node| context.has_disk_fault(node))
+                || is_on_faulty_disk(context, group, learner)
                 || context.driver.is_caught_up(group, learner) && is_slow_learner(context, group, learner)
         };
         learners
@@ -311,11 +311,14 @@ impl Replication {
                 round.catching_up_counts[urgency] < CATCHING_UP_LEARNERS_MAX
                     // An empty directory that waits to take over is fenced. The learner would make it wait for ever.
                     && context.reachable_node(group, peer).is_some_and(|node| !context.snapshot.fenced.contains(&node))
-                    && context.node_of(group, peer).is_some_and(|node| !context.has_disk_fault(node))
+                    && !is_move_to_faulty_disk(context, group, peer)
             },
         };
         let is_reassigning = context.partition_view(group).is_some_and(PartitionView::is_reassigning);
-        let (step, paired_change) = match next_step(configuration, &peers, &members) {
+        // Of several leaving voters, the partition must not be left with one that accepts no records.
+        let mut faulty_first = configuration.clone();
+        faulty_first.voters.sort_by_key(|voter| !is_on_faulty_disk(context, group, PeerId(*voter)));
+        let (step, paired_change) = match next_step(&faulty_first, &peers, &members) {
             Step::Wait if holds_learners => {
                 next_changes(&describe_members(context, group, state.peer), &peers)
                     .map_or((Step::Wait, None), |(change, paired)| (Step::Change(change), paired))
@@ -361,7 +364,9 @@ impl Replication {
                 if needs_mark(context, group, *incomplete) {
                     return self.report_members(context, group, &[], Some(vec![*incomplete]));
                 }
-                round.made_progress |= remove_incomplete_replica(context, group, incomplete.peer);
+                if !target.iter().any(|replica| context.has_disk_fault(replica.node)) {
+                    round.made_progress |= remove_incomplete_replica(context, group, incomplete.peer);
+                }
                 return;
             }
         }
@@ -566,6 +571,20 @@ fn is_reliable(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool
         && !is_slow_learner(context, group, peer)
         && !is_learner_without_disk(context, group, peer)
         && !context.node_of(group, peer).is_some_and(|node| context.is_contested(node))
+}
+
+fn is_on_faulty_disk(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
+    context.node_of(group, peer).is_some_and(|node| context.has_disk_fault(node))
+}
+
+/// Returns whether a replica would be copied to a full or hung disk that has no earlier replica of the partition. A
+/// replacement must be copied there, because only that frees its predecessor's files (`storage/set_aside.rs`).
+fn is_move_to_faulty_disk(context: &ShardContext, group: RaftGroupId, peer: PeerId) -> bool {
+    let (Some(view), Some(node)) = (context.partition_view(group), context.node_of(group, peer)) else {
+        return false;
+    };
+    context.has_disk_fault(node)
+        && view.base.iter().chain(&*view.removing).all(|earlier| earlier.node != node)
 }
 
 /// Returns whether a member is a learner whose disk may be full or hang. It may have the whole log, but accept no further record.
