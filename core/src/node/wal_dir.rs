@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use chronik_wal::disk::{Disk, OpenMode, create_dirs_durably};
 use chronik_wal::identity::{Identity, IdentityError};
 
-use super::wal_owner::{other_owner, shared_wal_error};
+use super::wal_owner::{is_owner, other_owner, shared_wal_error, uses_wal};
 
 /// The reason why the configured WAL location cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -83,6 +83,15 @@ pub(super) fn locate(
     let recorded_root = identity.wal_root(data_dir).to_owned();
     let configured_root = configured_root.unwrap_or(&recorded_root).to_owned();
     if recorded_root == configured_root {
+        if may_be_copy_with_wal(disk, data_dir, &identity) && has_wal(disk, &recorded_root)? {
+            let reason = format!(
+                "{} has one too. If that data directory is a copy, `cluster recover` makes it use its own WAL. If it is not, \
+                 move its directory `wal` aside",
+                data_dir.display()
+            );
+            let source = io::Error::other(reason);
+            return Err(IdentityError::Io { what: "use the WAL in", path: recorded_root, source }.into());
+        }
         if is_new {
             identity.store(disk, data_dir)?;
         } else if identity.wal_dir.is_some() && !has_wal(disk, &recorded_root)? {
@@ -90,6 +99,13 @@ pub(super) fn locate(
             return Err(WalLocationError::Missing(recorded_root.join("wal")));
         }
         return Ok(identity);
+    }
+    // A data directory that contains its WAL records no owner.
+    if !is_new
+        && !is_owner(disk, &configured_root, data_dir)
+        && uses_wal(disk, &configured_root, &configured_root)
+    {
+        return Err(shared_wal_error(&configured_root, data_dir, &configured_root).into());
     }
     match (has_wal(disk, &recorded_root)?, has_wal(disk, &configured_root)?) {
         (true, false) => {
@@ -110,8 +126,14 @@ pub(super) fn locate(
     record_location(disk, data_dir, identity, &configured_root)
 }
 
+/// Returns whether the data directory contains a WAL, and records another that is not known to be its own.
+fn may_be_copy_with_wal(disk: &dyn Disk, data_dir: &Path, identity: &Identity) -> bool {
+    identity.wal_dir.as_ref().is_some_and(|recorded| !is_owner(disk, recorded, data_dir))
+        && disk.list_dir(&data_dir.join("wal")).is_ok_and(|entries| !entries.is_empty())
+}
+
 /// Like [`locate`], for a command that may find no WAL, and that stores the identity only if it changes something. A WAL that
-/// the operator has put into a copy of the data directory is also used if the recorded one does not exist on this machine.
+/// the operator has put into a copy of the data directory is used even if the original is unknown, or on another machine.
 ///
 /// # Errors
 /// If the WAL belongs to another data directory.
@@ -120,10 +142,9 @@ pub(super) fn locate_offline(
     data_dir: &Path,
     identity: Identity,
 ) -> Result<Identity, IdentityError> {
-    let has_wal = |root| has_wal(disk, root).ok();
-    let is_inside = wal_of_copy(disk, data_dir, &identity, None)?.is_some()
-        || has_wal(identity.wal_root(data_dir)) == Some(false) && has_wal(data_dir) == Some(true);
-    if !is_inside {
+    if wal_of_copy(disk, data_dir, &identity, None)?.is_none()
+        && !may_be_copy_with_wal(disk, data_dir, &identity)
+    {
         return Ok(identity);
     }
     sync(disk, data_dir).map_err(|source| IdentityError::Io {

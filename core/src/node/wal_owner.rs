@@ -16,7 +16,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use chronik_wal::disk::{Disk, read_file, replace_file};
-use chronik_wal::identity::{Identity, IdentityError};
+use chronik_wal::identity::{Identity, IdentityError, identity_path};
 use chronik_wal::types::NodeId;
 
 const FILE_NAME: &str = "wal-owner";
@@ -48,15 +48,25 @@ pub(super) fn record(disk: &dyn Disk, wal_dir: &Path, data_dir: &Path) {
     }
 }
 
+/// Returns whether the WAL in `wal_dir` is known to be that of `data_dir`.
+pub(super) fn is_owner(disk: &dyn Disk, wal_dir: &Path, data_dir: &Path) -> bool {
+    wal_dir == data_dir
+        || is_same_directory(wal_dir, data_dir)
+        || read(disk, wal_dir).is_some_and(|owner| is_same_directory(&owner, data_dir))
+}
+
 /// Returns the data directory other than `data_dir` that uses the WAL in `wal_dir`.
 pub(super) fn other_owner(disk: &dyn Disk, wal_dir: &Path, data_dir: &Path) -> Option<PathBuf> {
-    let owner = read(disk, wal_dir).filter(|owner| owner.is_dir() && !is_same_directory(owner, data_dir))?;
-    let uses_wal = match load_any_identity(disk, &owner) {
-        Ok(identity) => identity.is_some_and(|found| is_same_directory(found.wal_root(&owner), wal_dir)),
+    read(disk, wal_dir).filter(|owner| !is_same_directory(owner, data_dir) && uses_wal(disk, owner, wal_dir))
+}
+
+/// Returns whether `directory` is a data directory whose WAL is in `wal_dir`.
+pub(super) fn uses_wal(disk: &dyn Disk, directory: &Path, wal_dir: &Path) -> bool {
+    match load_any_identity(disk, directory) {
+        Ok(identity) => identity.is_some_and(|found| is_same_directory(found.wal_root(directory), wal_dir)),
         // Its records may be intact although its identity is unreadable.
-        Err(_) => true,
-    };
-    uses_wal.then_some(owner)
+        Err(_) => identity_path(directory).exists(),
+    }
 }
 
 /// Reads the identity of a data directory, whichever node it belongs to.
@@ -67,7 +77,7 @@ pub(super) fn load_any_identity(disk: &dyn Disk, data_dir: &Path) -> Result<Opti
     }
 }
 
-fn is_same_directory(first: &Path, second: &Path) -> bool {
+pub(super) fn is_same_directory(first: &Path, second: &Path) -> bool {
     let id = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
     id(first).is_some_and(|first| Some(first) == id(second))
 }
@@ -77,7 +87,8 @@ pub(super) fn shared_wal_error(wal_dir: &Path, data_dir: &Path, owner: &Path) ->
     let (own, owner) = (data_dir.display(), owner.display());
     let reason = format!(
         "it belongs to the data directory {owner}, so nothing was changed. If {own} is a copy, put the directory `wal` from \
-         the same backup into it, and do not set wal_dir to this location. If it replaces {owner}, rename that directory"
+         the same backup into it, and do not set wal_dir to this location. If it replaces {owner}, rename that directory or \
+         its meta.properties"
     );
     IdentityError::Io { what: "use the WAL in", path: wal_dir.to_owned(), source: io::Error::other(reason) }
 }

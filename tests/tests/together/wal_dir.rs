@@ -118,16 +118,33 @@ fn a_copy_of_a_data_directory_never_uses_the_wal_of_its_original() {
     }
 
     // A copy works with its own WAL, inside or beside it, whether or not the original's WAL exists on this machine.
-    for (name, is_recovered) in [("started", false), ("recovered", true), ("elsewhere", true)] {
+    let owner = wal.join("wal-owner");
+    for (name, missing) in [
+        ("started", None),
+        ("recovered", None),
+        ("no wal", Some(&wal)),
+        ("no owner", Some(&owner)),
+        ("no data", Some(&data)),
+    ] {
         copy(&backup, &path(name));
         copy(&wal_backup.join("wal"), &path(name));
-        let hidden = if name == "elsewhere" { path("hidden") } else { wal.clone() };
-        std::fs::rename(&wal, &hidden).unwrap();
-        assert!(!is_recovered || offline_errors(&path(name)).is_none());
-        assert_eq!(values(&Broker::start_with(name, options(&path(name), None))), ["one"]);
-        std::fs::rename(&hidden, &wal).unwrap();
+        if let Some(missing) = missing {
+            std::fs::rename(missing, path("hidden")).unwrap();
+            let mut copy = Broker::prepare("wal-copy-unclear", options(&path(name), None));
+            copy.spawn();
+            let (status, text) = copy.wait_for_failed_start(TIMEOUT);
+            assert!(!status.success() && (text.contains("has one too") || *missing == wal), "{text}");
+        }
+        assert!(name == "started" || offline_errors(&path(name)).is_none());
+        assert_eq!(values(&Broker::start_with("wal-copy-own", options(&path(name), None))), ["one"]);
+        missing.inspect(|missing| std::fs::rename(path("hidden"), missing).unwrap());
     }
     assert_eq!(values(&Broker::start_with("wal-copy-beside", options(&backup, Some(&wal_backup)))), ["one"]);
+
+    let mut other = Broker::prepare("wal-copy-inner", options(&backup, Some(&path("started"))));
+    other.spawn();
+    let (_, text) = other.wait_for_failed_start(TIMEOUT);
+    assert!(text.contains("belongs to the data directory"), "{text}");
 
     // The original is intact, and can be moved.
     std::fs::rename(&data, path("moved")).unwrap();

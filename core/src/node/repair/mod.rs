@@ -27,6 +27,7 @@ pub mod recover;
 mod report;
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -104,15 +105,26 @@ pub fn run(args: &RepairArgs) -> Result<Report, RepairError> {
     repair(&OsDisk, &args.data_dir, args.node_id.map(NodeId), args.accept_loss)
 }
 
-/// Locks an existing data directory and its `wal_dir`.
+/// Locks an existing data directory and its `wal_dir`. Says so if that is not the WAL which the command will use.
 pub(crate) fn lock(data_dir: &Path) -> Result<Vec<DirectoryLock>, RepairError> {
     reject_kafka_directory(&OsDisk, data_dir)?;
     if !identity_path(data_dir).exists() {
         return Err(RepairError::NoData(data_dir.to_owned()));
     }
     let mut locks = vec![DirectoryLock::acquire(data_dir)?];
-    if let Some(wal_dir) = load_identity(&OsDisk, data_dir, None)?.wal_dir.filter(|path| path.is_dir()) {
-        locks.push(DirectoryLock::acquire(&wal_dir)?);
+    let recorded = wal_owner::load_any_identity(&OsDisk, data_dir)?.and_then(|identity| identity.wal_dir);
+    match (load_identity(&OsDisk, data_dir, None)?.wal_dir, recorded) {
+        (Some(wal_dir), _) if wal_dir.is_dir() && !wal_owner::is_same_directory(&wal_dir, data_dir) => {
+            locks.push(DirectoryLock::acquire(&wal_dir)?);
+        }
+        (None, Some(recorded)) => {
+            let (used, recorded) = (data_dir.display(), recorded.display());
+            _ = writeln!(
+                std::io::stderr(),
+                "Using the WAL in {used}, and not the one that it records in {recorded}."
+            );
+        }
+        _ => {}
     }
     Ok(locks)
 }
