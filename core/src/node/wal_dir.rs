@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use chronik_wal::disk::{Disk, OpenMode, create_dirs_durably};
 use chronik_wal::identity::{Identity, IdentityError};
 
-use super::wal_owner::{is_owner, other_owner, shared_wal_error, uses_wal};
+use super::wal_owner::{is_owner, other_owner, shared_wal_error, unusable_wal, uses_wal};
 
 /// The reason why the configured WAL location cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -89,8 +89,7 @@ pub(super) fn locate(
                  move its directory `wal` aside",
                 data_dir.display()
             );
-            let source = io::Error::other(reason);
-            return Err(IdentityError::Io { what: "use the WAL in", path: recorded_root, source }.into());
+            return Err(unusable_wal(&recorded_root, reason).into());
         }
         if is_new {
             identity.store(disk, data_dir)?;

@@ -82,6 +82,40 @@ pub(super) fn is_same_directory(first: &Path, second: &Path) -> bool {
     id(first).is_some_and(|first| Some(first) == id(second))
 }
 
+/// Protects a WAL that has no recorded owner because only version 0.1.0 has used it. A start locks both directories, the data
+/// directory first, so their lock files show whether they were last used together. Call this before taking either lock.
+///
+/// # Errors
+/// If `data_dir` seems to be a copy.
+pub(super) fn check_used_together(
+    disk: &dyn Disk,
+    wal_dir: &Path,
+    data_dir: &Path,
+) -> Result<(), IdentityError> {
+    let [data_lock, wal_lock] = [data_dir, wal_dir].map(|directory| directory.join(".lock"));
+    let is_copy = || -> io::Result<bool> {
+        let (data, wal) = (data_lock.metadata()?, wal_lock.metadata()?);
+        let last_start = wal.modified()?;
+        // The WAL has been restored too, and no node has used it since.
+        if wal.created().is_ok_and(|created| created > last_start) {
+            return Ok(false);
+        }
+        let is_other_process = std::fs::read(&data_lock)? != std::fs::read(&wal_lock)?;
+        Ok(data.created().is_ok_and(|created| created > last_start)
+            || is_other_process && data.modified()? < last_start)
+    };
+    if read(disk, wal_dir).is_some() || !is_copy().unwrap_or(false) {
+        return Ok(());
+    }
+    let reason = format!(
+        "it was last used with another data directory, so nothing was changed. If {} is a copy, put the directory `wal` from \
+         the same backup into it. If it is the node's only data directory, remove {}",
+        data_dir.display(),
+        wal_lock.display()
+    );
+    Err(unusable_wal(wal_dir, reason))
+}
+
 /// Returns the error for a data directory that would use the WAL of `owner`.
 pub(super) fn shared_wal_error(wal_dir: &Path, data_dir: &Path, owner: &Path) -> IdentityError {
     let (own, owner) = (data_dir.display(), owner.display());
@@ -90,6 +124,10 @@ pub(super) fn shared_wal_error(wal_dir: &Path, data_dir: &Path, owner: &Path) ->
          the same backup into it, and do not set wal_dir to this location. If it replaces {owner}, rename that directory or \
          its meta.properties"
     );
+    unusable_wal(wal_dir, reason)
+}
+
+pub(super) fn unusable_wal(wal_dir: &Path, reason: String) -> IdentityError {
     IdentityError::Io { what: "use the WAL in", path: wal_dir.to_owned(), source: io::Error::other(reason) }
 }
 

@@ -104,11 +104,17 @@ fn a_copy_of_a_data_directory_never_uses_the_wal_of_its_original() {
 
     let belongs = format!("belongs to the data directory {}", data.canonicalize().unwrap().display());
     assert!(offline_errors(&backup).unwrap().contains(&belongs));
-    // An older release has not recorded the owner.
-    std::fs::rename(wal.join("wal-owner"), path("owner")).unwrap();
-    assert!(offline_errors(&backup).unwrap().contains("is in use by another chronik-server"));
-    std::fs::rename(path("owner"), wal.join("wal-owner")).unwrap();
     original.stop_cleanly();
+    // An older release has not recorded the owner. One copy is older than the original's last start, and one newer.
+    std::fs::rename(wal.join("wal-owner"), path("owner")).unwrap();
+    copy(&data, &path("newer"));
+    for copy in [&backup, &path("newer")] {
+        assert!(offline_errors(copy).unwrap().contains("last used with another data directory"));
+    }
+    for _ in 0..2 {
+        run("log repair", Command::new(server_binary()).args(["log", "repair", "--data-dir"]).arg(&data));
+    }
+    std::fs::rename(path("owner"), wal.join("wal-owner")).unwrap();
     assert!(offline_errors(&backup).unwrap().contains(&belongs));
     for configured in [None, Some(&wal), Some(&path("empty"))] {
         let mut copy = Broker::prepare("wal-copy-refused", options(&backup, configured.map(|path| &**path)));

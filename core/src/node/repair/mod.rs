@@ -111,9 +111,11 @@ pub(crate) fn lock(data_dir: &Path) -> Result<Vec<DirectoryLock>, RepairError> {
     if !identity_path(data_dir).exists() {
         return Err(RepairError::NoData(data_dir.to_owned()));
     }
-    let mut locks = vec![DirectoryLock::acquire(data_dir)?];
     let recorded = wal_owner::load_any_identity(&OsDisk, data_dir)?.and_then(|identity| identity.wal_dir);
-    match (load_identity(&OsDisk, data_dir, None)?.wal_dir, recorded) {
+    let used = load_identity(&OsDisk, data_dir, None)?.wal_dir;
+    used.iter().try_for_each(|wal_dir| wal_owner::check_used_together(&OsDisk, wal_dir, data_dir))?;
+    let mut locks = vec![DirectoryLock::acquire(data_dir)?];
+    match (used, recorded) {
         (Some(wal_dir), _) if wal_dir.is_dir() && !wal_owner::is_same_directory(&wal_dir, data_dir) => {
             locks.push(DirectoryLock::acquire(&wal_dir)?);
         }
