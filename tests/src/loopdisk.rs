@@ -26,6 +26,15 @@ impl LoopDisk {
         Self::mount_with(mebibytes, Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]))
     }
 
+    /// Like `mount`, with space for only about this many files.
+    #[must_use]
+    pub fn mount_with_inodes(mebibytes: u64, count: u32) -> Option<Self> {
+        Self::mount_with(
+            mebibytes,
+            Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-N", &count.to_string()]),
+        )
+    }
+
     /// Like `mount`, but with btrfs. Prints a note and returns `None` if btrfs is not available.
     #[must_use]
     pub fn mount_btrfs(mebibytes: u64) -> Option<Self> {

@@ -115,8 +115,16 @@ impl Disk for OsDisk {
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(&*PinnedPath::new(path))?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        /// The files of one partition.
+        const INODES_MIN: u64 = 8;
+        /// ext4, XFS and tmpfs. Some others report no free inodes because they do not count them.
+        const COUNTING_FILE_SYSTEMS: [rustix::fs::FsWord; 3] = [0xef53, 0x5846_5342, 0x0102_1994];
+        let path = PinnedPath::new(path);
+        let stat = rustix::fs::statvfs(&*path)?;
+        let lacks_inodes = stat.f_files > 0
+            && stat.f_favail < INODES_MIN
+            && COUNTING_FILE_SYSTEMS.contains(&rustix::fs::statfs(&*path)?.f_type);
+        Ok(if lacks_inodes { 0 } else { stat.f_bavail.saturating_mul(stat.f_frsize) })
     }
 }
 

@@ -133,13 +133,22 @@ pub struct Controller {
     load: Option<Arc<Load>>,
     /// What new partitions should avoid.
     hints: Arc<crate::balancer::PlacementHints>,
+    /// The nodes that report a full or hung disk. Unlike the balancer's hints, this is known at once.
+    faulty_disks: std::collections::BTreeSet<NodeId>,
 }
 
 impl Controller {
     /// Creates the controller for a leader that has applied all entries up to its own term.
     #[must_use]
     pub fn new(state: &MetadataState) -> Self {
-        Self { speculative: state.clone(), in_flight: 0, load: None, hints: Arc::default() }
+        let (hints, faulty_disks) = Default::default();
+        Self { speculative: state.clone(), in_flight: 0, load: None, hints, faulty_disks }
+    }
+
+    /// Sets the nodes that report a full or hung disk, which the next plans avoid. Internal.
+    #[doc(hidden)]
+    pub fn set_faulty_disks(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.faulty_disks = nodes.into_iter().collect();
     }
 
     /// Records that the oldest in-flight plan has been applied. `state` is the resulting state.

@@ -79,7 +79,11 @@ impl Controller {
             partitions.for_each(|partition| load.add(partition.group, &partition.target()));
             Arc::new(load)
         });
-        Draft { load: Arc::clone(load), state, hints: self.hints.clone() }
+        let mut hints = self.hints.clone();
+        if !self.faulty_disks.is_empty() {
+            Arc::make_mut(&mut hints).full_nodes.extend(&self.faulty_disks);
+        }
+        Draft { load: Arc::clone(load), state, hints }
     }
 
     /// Updates the cached load for a planned command.

@@ -93,7 +93,8 @@ impl Controller {
     ) -> Plan<Vec<u8>> {
         let (before, dead_nodes) =
             (self.speculative.clone(), request.dead_nodes.iter().copied().map(NodeId).collect());
-        let mut substitutes = Substitutes::new(&before, live_nodes, &self.hints.full_nodes);
+        let full_nodes = &self.hints.full_nodes | &self.faulty_disks;
+        let mut substitutes = Substitutes::new(&before, live_nodes, full_nodes);
         let (mut state, mut commands, mut results, mut recovered_count) =
             (before.clone(), Vec::new(), Vec::new(), 0);
         let mut reuses_offsets = false;
@@ -200,10 +201,11 @@ impl Controller {
     /// older controller has completed.
     pub fn plan_recovery_steps(&mut self, snapshot: &Snapshot) -> Plan<()> {
         let (mut state, mut commands) = (self.speculative.clone(), Vec::new());
+        let status = NodeStatus { fenced: &snapshot.fenced, faulty_disks: &self.faulty_disks };
         for (key, recovery) in self.speculative.recoveries() {
             let steps = match may_replace_survivors(&state, snapshot, key, &recovery) {
-                true => refill(&state, key, Recovery { survivors: Vec::new(), ..recovery }, Some(snapshot)),
-                false => next_steps(&state, key, recovery, Some(snapshot)),
+                true => refill(&state, key, Recovery { survivors: Vec::new(), ..recovery }, Some(status)),
+                false => next_steps(&state, key, recovery, Some(status)),
             };
             state.apply_batch(&steps);
             commands.extend(steps);
@@ -408,7 +410,7 @@ fn decide(
     let replicas = substitutes.replace_missing(wanted, source.map(|(node, _)| node));
     let first_live = || replicas.iter().copied().find(|node| evidence.live_nodes.contains(node));
     let Some(node) = source.map(|(node, _)| node).or_else(first_live) else {
-        let reason = "no node can take the partition: every node that is up is drained or has a full disk";
+        let reason = "no node can take the partition: every node that is up is drained";
         return Some((PartitionRecovery { reason: Some(reason.to_owned()), ..result }, None));
     };
     (result.action, result.node) = (action, Some(node.0));
@@ -490,11 +492,18 @@ fn recovery_term(one: &Selected<'_>, evidence: &Evidence<'_>, snapshot: &Snapsho
     Term(known.map_or(first + BLIND_TERM_INCREASE, |term| term.max(first) + TERM_INCREASE))
 }
 
+/// What the metadata does not record about the nodes.
+#[derive(Clone, Copy)]
+struct NodeStatus<'a> {
+    fenced: &'a BTreeSet<NodeId>,
+    faulty_disks: &'a BTreeSet<NodeId>,
+}
+
 fn next_steps(
     state: &MetadataState,
     key: PartitionKey,
     recovery: Recovery,
-    snapshot: Option<&Snapshot>,
+    status: Option<NodeStatus<'_>>,
 ) -> Vec<Command> {
     let Some(partition) = state.partition(&key.0, key.1) else { return vec![recovery.command(key, false)] };
     if partition.is_reassigning() {
@@ -505,7 +514,7 @@ fn next_steps(
     }
     let mut survivors = recovery.survivors.clone();
     survivors.retain(|survivor| !is_replaced(*survivor, &partition.replicas));
-    let Some(nodes) = nodes_to_refill(state, partition, &recovery, snapshot) else { return Vec::new() };
+    let Some(nodes) = nodes_to_refill(state, partition, &recovery, status) else { return Vec::new() };
     let is_copy_target =
         |node: &NodeId| !survivors.iter().chain(&*partition.replicas).any(|one| one.node == *node);
     if recovery.is_refilling
@@ -514,16 +523,16 @@ fn next_steps(
     {
         survivors.clear();
     }
-    refill(state, key, Recovery { survivors, ..recovery }, snapshot)
+    refill(state, key, Recovery { survivors, ..recovery }, status)
 }
 
 /// Returns a recovery's nodes, with substitutes for those that have been drained or removed since it began. Choosing one needs
-/// a snapshot, which has the nodes that are down.
+/// the status of the nodes.
 fn nodes_to_refill(
     state: &MetadataState,
     partition: &Partition,
     recovery: &Recovery,
-    snapshot: Option<&Snapshot>,
+    status: Option<NodeStatus<'_>>,
 ) -> Option<Vec<NodeId>> {
     let (brokers, target) = (state.brokers(), partition.target());
     let stays = |node: &NodeId| {
@@ -533,12 +542,12 @@ fn nodes_to_refill(
     if recovery.nodes.iter().all(stays) {
         return Some(recovery.nodes.clone());
     }
-    let fenced = &snapshot?.fenced;
+    let NodeStatus { fenced, faulty_disks } = status?;
     let usable = brokers
         .keys()
         .filter(|node| stays(node) && (!fenced.contains(node) || recovery.nodes.contains(node)));
     let usable = usable.copied().collect();
-    Some(Substitutes::new(state, &usable, &BTreeSet::new()).replace_missing(&recovery.nodes, None))
+    Some(Substitutes::new(state, &usable, faulty_disks.clone()).replace_missing(&recovery.nodes, None))
 }
 
 /// Returns whether an operator has assigned a partition to other nodes than its recovery would.
@@ -575,11 +584,11 @@ fn refill(
     state: &MetadataState,
     key: PartitionKey,
     recovery: Recovery,
-    snapshot: Option<&Snapshot>,
+    status: Option<NodeStatus<'_>>,
 ) -> Vec<Command> {
     let mut commands = Vec::from_iter(state.end_recovery(key));
     let Some(partition) = state.partition(&key.0, key.1) else { return commands };
-    let Some(nodes) = nodes_to_refill(state, partition, &recovery, snapshot) else { return Vec::new() };
+    let Some(nodes) = nodes_to_refill(state, partition, &recovery, status) else { return Vec::new() };
     let has_no_survivor = |node: &NodeId| recovery.survivors.iter().all(|one| one.node != *node);
     let replicas =
         with_peer_ids(&Vec::from_iter(nodes.iter().copied().filter(has_no_survivor)), partition, state);
@@ -599,28 +608,25 @@ fn refill(
 struct Substitutes<'a> {
     state: &'a MetadataState,
     live_nodes: &'a BTreeSet<NodeId>,
+    /// The nodes whose disks are full, nearly full or hung.
+    full_nodes: BTreeSet<NodeId>,
     /// The number of replicas on each node that may get more.
     replica_counts: BTreeMap<NodeId, usize>,
 }
 
 impl<'a> Substitutes<'a> {
-    fn new(
-        state: &'a MetadataState,
-        live_nodes: &'a BTreeSet<NodeId>,
-        full_nodes: &BTreeSet<NodeId>,
-    ) -> Self {
-        let eligible =
-            live_nodes.iter().filter(|node| !state.draining().contains(node) && !full_nodes.contains(node));
+    fn new(state: &'a MetadataState, live_nodes: &'a BTreeSet<NodeId>, full_nodes: BTreeSet<NodeId>) -> Self {
+        let eligible = live_nodes.iter().filter(|node| !state.draining().contains(node));
         let mut replica_counts: BTreeMap<NodeId, usize> = eligible.map(|node| (*node, 0)).collect();
         let partitions = state.topics().values().flat_map(|topic| &topic.partitions);
         for replica in partitions.flat_map(|partition| &*partition.replicas) {
             replica_counts.entry(replica.node).and_modify(|count| *count += 1);
         }
-        Self { state, live_nodes, replica_counts }
+        Self { state, live_nodes, full_nodes, replica_counts }
     }
 
-    /// Prefers the node of the surviving copy, then the emptiest rack, then few replicas. A registered node for which there is
-    /// no substitute keeps its place, so that the replication factor stays.
+    /// Prefers the node of the surviving copy, then disk space, then the emptiest rack, then few replicas. A registered node for
+    /// which there is no substitute keeps its place, so that the replication factor stays.
     fn replace_missing(&mut self, wanted: &[NodeId], survivor: Option<NodeId>) -> Vec<NodeId> {
         let brokers = self.state.brokers();
         let rack = |node: &NodeId| brokers.get(node).and_then(|broker| broker.rack.as_deref());
@@ -633,8 +639,9 @@ impl<'a> Substitutes<'a> {
                     .count()
             };
             let unused = self.replica_counts.iter().filter(|(node, _)| !nodes.contains(node));
-            let best =
-                unused.min_by_key(|(node, count)| (Some(**node) != survivor, count_in_rack(node), **count));
+            let best = unused.min_by_key(|(node, count)| {
+                (Some(**node) != survivor, self.full_nodes.contains(node), count_in_rack(node), **count)
+            });
             if let Some(node) = best.map(|(node, _)| *node) {
                 nodes[position] = node;
                 self.replica_counts.entry(node).and_modify(|count| *count += 1);

@@ -343,6 +343,7 @@ impl ControllerHost {
                 reports.retain(|(group, _), _| !changed.contains(group));
                 let generation = History::next_generation(self.state.store_generation(), context.now.wall_ms);
                 let snapshot = self.builder.current();
+                controller.set_faulty_disks(context.nodes_with_disk_faults());
                 let plan =
                     controller.plan_recovery(&request, (&reports, &live_nodes), snapshot, (id, generation));
                 self.submit_plan(context, requester, plan.map(recovery_reply), timeout_ms);

@@ -95,6 +95,9 @@ impl ControllerHost {
             })
         };
         let support = [MIRRORS_FROM, REGISTRY_FROM].map(all_support);
+        if let Some(controller) = &mut self.controller {
+            controller.set_faulty_disks(context.nodes_with_disk_faults());
+        }
         let previous_controller = self.controller.clone();
         let Some(mut plan) = self.plan(request, id, now_ms, support) else { return };
         context.record_limit_hit(Limit::MutationQuotas, self.mutation_quota_buckets.take_evicted());

@@ -88,14 +88,23 @@ fn a_node_with_a_full_disk_gets_no_replica_until_it_has_space() {
 #[ignore = "needs root: run tests/run-ignored"]
 fn an_idle_node_notices_that_another_program_has_filled_its_disk() {
     let _machine = lock::machine_shared();
-    let Some(disk) = LoopDisk::mount(1024) else { return };
+    check_idle_node(|disk| _ = disk.fill(16 << 10));
+    check_idle_node(|disk| {
+        let create = |number: &u32| fs::write(disk.path().join(format!("filler{number}")), "").is_ok();
+        assert!((0..10_000).take_while(create).count() < 10_000, "no inode is left");
+    });
+}
+
+/// `fill` creates files whose names begin with `filler`.
+fn check_idle_node(fill: impl FnOnce(&LoopDisk)) {
+    let Some(disk) = LoopDisk::mount_with_inodes(1024, 500) else { return };
     let mut cluster =
         Cluster::start_with("full-idle", Options::five_nodes().data_dir(5, &disk.path().join("data")));
     cluster.create_on_nodes("t", &[&[1], &[2], &[3], &[4]], &[]);
     cluster.run_command("cluster health --wait");
     // By now, the last measurement that a record has caused is over.
     std::thread::sleep(Duration::from_secs(3));
-    let filler = disk.fill(16 << 10);
+    fill(&disk);
     cluster.wait("node 5 reports its disk", FORMATION_TIMEOUT, |cluster| {
         cluster.log(5).contains("free disk space has reached disk_reserve")
     });
@@ -103,7 +112,30 @@ fn an_idle_node_notices_that_another_program_has_filled_its_disk() {
     cluster.reassign("t", &[5]);
     assert_eq!(cluster.try_command("cluster rebalance --timeout 3").0, Some(1));
     cluster.fill("t", 0, 10, 100);
-    fs::remove_file(filler).unwrap();
+    program::run("rm", Command::new("sh").args(["-c", "rm filler*"]).current_dir(disk.path()));
     cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("t", 0) == [5]);
     assert_eq!(cluster.readable("t"), 10);
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn recovered_and_new_partitions_avoid_a_full_disk() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("full-recovery");
+    cluster.create_on_nodes("busy", &[&[1, 2], &[1, 2], &[1, 2], &[1, 2]], &[]);
+    cluster.create_on_nodes("alone", &[&[4], &[4], &[4]], &[]);
+    cluster.create_on_nodes("pair", &[&[4, 1], &[4, 2], &[4, 3]], &[]);
+    fill_disk(&mut cluster, 5);
+    cluster.run_command("topic create new --partitions 5 --replicas 1");
+    assert!((0..5).all(|partition| cluster.replicas("new", partition) != [5]));
+    cluster.kill(4);
+    cluster.wait("the partitions are recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster recover-partitions --dead-nodes 4 --accept-loss").0 == Some(0)
+    });
+    for (topic, partition) in
+        ["alone", "pair", "new"].into_iter().flat_map(|topic| (0..3).map(move |at| (topic, at)))
+    {
+        cluster.fill(topic, partition, 10, 100);
+        assert!(!cluster.replicas(topic, partition).contains(&5), "{topic}-{partition}");
+    }
 }
