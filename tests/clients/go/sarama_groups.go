@@ -183,9 +183,15 @@ func saramaStatic(ctx context.Context, bootstrap, topic string, admin sarama.Clu
 		var described []*sarama.GroupDescription
 		insist("describe", func() (err error) {
 			described, err = admin.DescribeConsumerGroups([]string{group})
+			// Sarama leaves an error of the group, such as NOT_COORDINATOR after a restart, in the description.
+			if err == nil && described[0].Err != sarama.ErrNoError {
+				// Unlike the description, this call looks up the coordinator again.
+				_, _ = admin.ListConsumerGroupOffsets(group, map[string][]int32{topic: {0}})
+				return described[0].Err
+			}
 			return err
 		})
-		check(len(described[0].Members) == 1, "a static member stays when its client closes")
+		check(len(described[0].Members) == 1, "a static member stays when its client closes: %+v", described[0])
 	}
 	var left *sarama.LeaveGroupResponse
 	insist("remove the static member", func() (err error) {
