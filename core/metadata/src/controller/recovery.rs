@@ -362,6 +362,14 @@ fn decide(
         Selection::Copy(_, report) if keeps_objects && report.start_offset >= report.end_offset => {
             Selection::NoCopy(None)
         }
+        // The target of a move that has copied nothing is no reason to continue on a full disk.
+        Selection::NoCopy(Some((node, report)))
+            if report.end_offset.0 == 0
+                && substitutes.full_nodes.contains(&node)
+                && one.partition.adding.iter().any(|replica| replica.node == node) =>
+        {
+            Selection::NoCopy(None)
+        }
         // A repair may leave nothing of it.
         Selection::Corrupt(_) if keeps_objects => Selection::NoCopy(None),
         selection => selection,
@@ -407,7 +415,11 @@ fn decide(
     if let Some(reason) = down_nodes.iter().find_map(|node| reason_to_keep(state, request, *node)) {
         return Some((PartitionRecovery { reason: Some(reason), ..result }, None));
     }
-    let replicas = substitutes.replace_missing(wanted, source.map(|(node, _)| node));
+    let survivor = source.map(|(node, _)| node);
+    let mut replicas = substitutes.replace_missing(wanted, survivor);
+    let targets =
+        one.partition.adding.iter().map(|replica| replica.node).filter(|node| Some(*node) != survivor);
+    targets.for_each(|node| substitutes.replace_if_full(&mut replicas, node));
     let first_live = || replicas.iter().copied().find(|node| evidence.live_nodes.contains(node));
     let Some(node) = source.map(|(node, _)| node).or_else(first_live) else {
         let reason = "no node can take the partition: every node that is up is drained";
@@ -625,29 +637,45 @@ impl<'a> Substitutes<'a> {
         Self { state, live_nodes, full_nodes, replica_counts }
     }
 
-    /// Prefers the node of the surviving copy, then disk space, then the emptiest rack, then few replicas. A registered node for
-    /// which there is no substitute keeps its place, so that the replication factor stays.
+    /// A registered node for which there is no substitute keeps its place, so that the replication factor stays.
     fn replace_missing(&mut self, wanted: &[NodeId], survivor: Option<NodeId>) -> Vec<NodeId> {
-        let brokers = self.state.brokers();
-        let rack = |node: &NodeId| brokers.get(node).and_then(|broker| broker.rack.as_deref());
         let mut nodes = wanted.to_vec();
         for position in (0..wanted.len()).filter(|position| !self.live_nodes.contains(&wanted[*position])) {
-            let count_in_rack = |node: &NodeId| {
-                nodes
-                    .iter()
-                    .filter(|other| self.live_nodes.contains(other) && rack(other) == rack(node))
-                    .count()
-            };
-            let unused = self.replica_counts.iter().filter(|(node, _)| !nodes.contains(node));
-            let best = unused.min_by_key(|(node, count)| {
-                (Some(**node) != survivor, self.full_nodes.contains(node), count_in_rack(node), **count)
-            });
-            if let Some(node) = best.map(|(node, _)| *node) {
-                nodes[position] = node;
-                self.replica_counts.entry(node).and_modify(|count| *count += 1);
+            if let Some(node) = self.best(&nodes, position, survivor) {
+                self.assign(&mut nodes[position], node);
             }
         }
-        nodes.retain(|node| brokers.contains_key(node));
+        nodes.retain(|node| self.state.brokers().contains_key(node));
         nodes
+    }
+
+    /// Replaces the target of a move if its disk is full and another node has space.
+    fn replace_if_full(&mut self, nodes: &mut [NodeId], target: NodeId) {
+        if self.full_nodes.contains(&target)
+            && let Some(position) = nodes.iter().position(|node| *node == target)
+            && let Some(node) =
+                self.best(nodes, position, None).filter(|node| !self.full_nodes.contains(node))
+        {
+            self.assign(&mut nodes[position], node);
+        }
+    }
+
+    /// Returns the node for one position. Prefers that of the surviving copy, then disk space, then the emptiest rack, then few
+    /// replicas.
+    fn best(&self, nodes: &[NodeId], position: usize, survivor: Option<NodeId>) -> Option<NodeId> {
+        let rack = |node: &NodeId| self.state.brokers().get(node).and_then(|broker| broker.rack.as_deref());
+        let others =
+            || nodes.iter().filter(|other| **other != nodes[position] && self.live_nodes.contains(other));
+        let count_in_rack = |node: &NodeId| others().filter(|other| rack(other) == rack(node)).count();
+        let unused = self.replica_counts.iter().filter(|(node, _)| !nodes.contains(node));
+        let best = unused.min_by_key(|(node, count)| {
+            (Some(**node) != survivor, self.full_nodes.contains(node), count_in_rack(node), **count)
+        });
+        best.map(|(node, _)| *node)
+    }
+
+    fn assign(&mut self, place: &mut NodeId, node: NodeId) {
+        *place = node;
+        self.replica_counts.entry(node).and_modify(|count| *count += 1);
     }
 }

@@ -128,6 +128,7 @@ fn recovered_and_new_partitions_avoid_a_full_disk() {
     fill_disk(&mut cluster, 5);
     cluster.run_command("topic create new --partitions 5 --replicas 1");
     assert!((0..5).all(|partition| cluster.replicas("new", partition) != [5]));
+    cluster.reassign("alone", &[5]);
     cluster.kill(4);
     cluster.wait("the partitions are recovered", FORMATION_TIMEOUT, |cluster| {
         cluster.try_command("cluster recover-partitions --dead-nodes 4 --accept-loss").0 == Some(0)
