@@ -171,6 +171,10 @@ impl Replication {
             health_of(peer).is_some_and(|health| !health.is_starting || group == RaftGroupId::METADATA)
         };
         voters.retain(|member| member.is_voter && member.matched >= commit && accepts_clients(member.peer));
+        // This replica must lead until it has refilled one that lacks the oldest records, if its disk works at all.
+        voters.retain(|member| {
+            impairment == Impairment::DiskStalled || !context.lacks_records(group, member.peer)
+        });
         // Equally good replicas take turns, so that one node does not get all leaderships.
         self.balance.impairment_transfers += usize::from(!voters.is_empty());
         let first = self.balance.impairment_transfers % voters.len().max(1);

@@ -17,6 +17,7 @@ use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 use super::Replication;
 use crate::Timer;
 use crate::context::ShardContext;
+use crate::fitness::Impairment;
 use crate::message::{Call, Reply};
 
 /// Maximum number of concurrent transfers. Each completes within a few round trips and WAL writes.
@@ -144,6 +145,15 @@ impl Replication {
         context: &ShardContext,
         group: RaftGroupId,
     ) -> Vec<(NodeId, PeerId)> {
+        self.transferees_up_to(context, group, context.health.of(context.node).impairment)
+    }
+
+    fn transferees_up_to(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        impairment_max: Option<Impairment>,
+    ) -> Vec<(NodeId, PeerId)> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
         let in_sync = partition.in_sync.nodes();
         let is_eligible = |node: NodeId| {
@@ -151,7 +161,7 @@ impl Replication {
                 && in_sync.contains(&node)
                 && context.nodes_up.contains(&node)
                 && !context.health.silent_nodes.contains(&node)
-                && context.health.of(node).impairment <= context.health.of(context.node).impairment
+                && context.health.of(node).impairment <= impairment_max
         };
         let members = context.driver.progress(group).into_iter();
         let voters = members.filter(|member| member.is_voter && !context.lacks_records(group, member.peer));
@@ -167,7 +177,23 @@ impl Replication {
         transferees.into_iter().map(|(_, _, node, peer)| (node, peer)).collect()
     }
 
-    /// Transfers the leadership of a replica that has a corrupt segment or lacks records. Returns the target.
+    /// Transfers the leadership of a replica that lacks the oldest records to one of `nodes`. Only a leader can refill the
+    /// others, so an impaired node will do if there is no other, unless its disk hangs.
+    pub(super) fn transfer_to_fuller(
+        &self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        nodes: &[NodeId],
+    ) {
+        let mut ready = self.transferees_up_to(context, group, Some(Impairment::DiskFull));
+        ready.retain(|(node, peer)| nodes.contains(node) && context.driver.is_caught_up(group, *peer));
+        let best = ready.into_iter().min_by_key(|(node, _)| context.health.of(*node).impairment);
+        if let Some((_, peer)) = best {
+            context.driver.transfer_leader(group, peer);
+        }
+    }
+
+    /// Transfers the leadership of a replica that has a corrupt segment. Returns the target.
     pub(crate) fn transfer_from_corrupt(
         &self,
         context: &mut ShardContext,

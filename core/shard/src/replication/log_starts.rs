@@ -297,12 +297,10 @@ impl Replication {
         }
         context.record_agreed_log_start(group);
         // The fullest may not be a voter, so any will do. If it is a suspect too, it passes leadership on.
-        let fuller = context.fuller_replicas(group);
+        let fuller = Vec::from_iter(context.fuller_replicas(group).into_iter().map(|(_, node)| node));
         match fuller.is_empty() {
             true => self.drive_membership(context, group),
-            false => {
-                _ = self.transfer_from_corrupt(context, group, |node| fuller.iter().any(|one| one.1 == node))
-            }
+            false => self.transfer_to_fuller(context, group, &fuller),
         }
     }
 }

@@ -364,7 +364,8 @@ impl Replication {
                 if needs_mark(context, group, *incomplete) {
                     return self.report_members(context, group, &[], Some(vec![*incomplete]));
                 }
-                if !target.iter().any(|replica| context.has_disk_fault(replica.node)) {
+                // Writes would depend on a faulty disk, unless they already depend on the leader's.
+                if !target.iter().any(|one| one.node != context.node && context.has_disk_fault(one.node)) {
                     round.made_progress |= remove_incomplete_replica(context, group, incomplete.peer);
                 }
                 return;

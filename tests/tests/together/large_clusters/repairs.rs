@@ -44,6 +44,26 @@ fn repaired_replicas_are_refilled_before_the_intact_one_is_drained() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
+fn the_intact_replica_refills_the_others_although_its_disk_is_full() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("refill-from-full");
+    fill_segments(&mut cluster, &[1, 2, 3]);
+    repair_nodes_1_and_2(&mut cluster);
+    // The node reports its disk before it meets the other replicas.
+    [1, 2].into_iter().for_each(|node| _ = cluster.stop(node));
+    cluster.set_extra_settings(3, &["disk_reserve = \"1000000GiB\""]);
+    cluster.restart(3);
+    cluster.wait("node 3 is impaired", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(3).contains("the disk of this node is full")
+    });
+    [1, 2].into_iter().for_each(|node| _ = cluster.restart(node));
+    cluster.run_command("cluster drain 3 --timeout 60");
+    assert_eq!(cluster.readable("t"), 5);
+    cluster.fill("t", 0, 1, 100);
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_partition_with_two_replicas_has_a_leader_while_one_is_refilled() {
     let _machine = lock::machine_shared();
     let options = Options::five_nodes().kafka("follower.replication.throttled.rate", "1000");
