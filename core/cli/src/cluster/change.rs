@@ -28,7 +28,7 @@ use serde_json::json;
 use super::checked_view::{CheckedView, DESCRIBE_TOPICS_HINT, OUTDATED_MESSAGE, may_lack_topics};
 use super::layout::ShardLayout;
 use super::plan::{self, Move};
-use super::status::conditions::full_nodes;
+use super::status::conditions::unfit_nodes;
 use super::status::rejected_by_leaders;
 use super::view::{DESCRIBE_DENIED_MESSAGE, Partition, View};
 use super::{Failure, Outcome, print_warning};
@@ -58,12 +58,12 @@ impl ClusterAdmin {
         self.client.access().request_deadline().request_timeout_ms(REQUEST_TIMEOUT_MS)
     }
 
-    /// Returns the view from which to plan. A node with a full disk counts as down, so that it gets no replica and no leadership.
+    /// Returns the view from which to plan. An unfit node counts as down, so that it gets no replica and no leadership.
     fn planning_view(&self, view: &View, draining: Option<i32>) -> View {
-        let (full, mut view) = (full_nodes(view, draining, self.client.access()), view.clone());
-        for (id, node) in view.nodes.iter_mut().filter(|(id, _)| full.contains(id)) {
-            print_progress(&format!("node {id} has a full disk, and gets no new replicas"));
-            node.is_up = false;
+        let (unfit, mut view) = (unfit_nodes(view, draining, self.client.access()), view.clone());
+        for (id, reason) in unfit {
+            print_progress(&format!("node {id} {reason}, and gets no new replicas"));
+            view.nodes.entry(id).and_modify(|node| node.is_up = false);
         }
         view
     }

@@ -321,6 +321,29 @@ fn segments_stay_until_another_node_finds_their_objects() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
+fn a_drain_gives_no_partition_to_a_node_without_the_clusters_store() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("wrong-bucket");
+    let store =
+        |name: &str| format!("[store]\nurl = {:?}\nupload_interval_ms = 300\n", directory.path().join(name));
+    let mut cluster = Cluster::prepare("wrong-store", Options::five_nodes());
+    cluster.allow_in_log("object");
+    (1..=5).for_each(|node| cluster.set_extra_config(node, &store("bucket")));
+    cluster.start_all();
+    cluster.create_on_nodes("t", &[&[1], &[1], &[2], &[3]], &[("remote.storage.enable", "true")]);
+    cluster.wait("the store has its identity object", FORMATION_TIMEOUT, |_| {
+        files_below(directory.path()).iter().any(|file| file.ends_with("identity"))
+    });
+    cluster.stop(5);
+    cluster.set_extra_config(5, &store("unmounted"));
+    cluster.restart(5);
+    wait_for_problem(&mut cluster, "identity object is not in the store");
+    cluster.run_command("cluster drain 1");
+    assert!((0..4).all(|partition| cluster.replicas("t", partition) != [5]));
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_cannot_find_its_objects_is_not_drained() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("unshared-bucket");

@@ -39,22 +39,39 @@ pub(super) fn reports_offline_partitions(address: &str, access: &ConnectionSetti
     query(address, access).is_ok_and(|found| found.iter().any(is_offline))
 }
 
-/// Returns the nodes other than `skipped` that report a full disk. Queries them all at once, because some may be silent.
-pub(in crate::cluster) fn full_nodes(
+/// Returns the nodes other than `skipped` that should get no replica, each with the reason. Queries them all at once, because
+/// some may be silent.
+pub(in crate::cluster) fn unfit_nodes(
     view: &View,
     skipped: Option<i32>,
     access: &ConnectionSettings,
-) -> Vec<i32> {
-    let is_full =
-        |address| query(address, access).is_ok_and(|found| found.iter().any(|one| one.is(Kind::DiskFull)));
-    std::thread::scope(|scope| {
+) -> Vec<(i32, &'static str)> {
+    let reports: Vec<(i32, Conditions)> = std::thread::scope(|scope| {
         let nodes = view.nodes.iter().filter(|(id, node)| node.is_up && Some(**id) != skipped);
-        let threads = Vec::from_iter(
-            nodes.map(|(id, node)| scope.spawn(move || is_full(&node.address).then_some(*id))),
-        );
+        let threads =
+            Vec::from_iter(nodes.map(|(id, node)| {
+                scope.spawn(move || (*id, query(&node.address, access).unwrap_or_default()))
+            }));
         let results = threads.into_iter().map(|thread| thread.join());
-        results.filter_map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
-    })
+        results.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    });
+    // If no node finds the store, there is no better choice.
+    let is_store_found = reports.iter().any(|(_, found)| !found.iter().any(lacks_store));
+    let reason = |found: &Conditions| {
+        if found.iter().any(|one| one.is(Kind::DiskFull)) {
+            return Some("has a full disk");
+        }
+        (is_store_found && found.iter().any(lacks_store))
+            .then_some("does not find the cluster's object store")
+    };
+    reports.iter().filter_map(|(id, found)| Some((*id, reason(found)?))).collect()
+}
+
+/// Returns whether a node has no object store or a wrong one. Other problems of the store tend to be brief, and to hit all nodes.
+fn lacks_store(condition: &Condition) -> bool {
+    let causes = ["identity object is not in the store", "has no store.url"];
+    condition.is(Kind::StoreMissing)
+        || condition.is(Kind::StoreProblem) && causes.iter().any(|cause| condition.cause.contains(cause))
 }
 
 fn query(address: &str, access: &ConnectionSettings) -> Result<Conditions, String> {
