@@ -52,8 +52,9 @@ impl Worker {
         let mut command = java_service("org.apache.kafka.connect.cli.ConnectDistributed");
         let process = Process::start("connect", command.arg(&configuration), &directory.join("connect.log"));
         let worker = Self { _process: process.expect("java starts"), address };
-        eventually("Connect responds", START_TIMEOUT, || {
-            worker.send("GET", "/connectors", "").is_some_and(|(status, _)| status == 200)
+        // `/connectors` already responds before the worker has read its config topic.
+        eventually("Connect has started", START_TIMEOUT, || {
+            worker.send("GET", "/health", "").is_some_and(|(status, _)| status == 200)
         });
         worker
     }
