@@ -39,24 +39,16 @@ pub(super) fn reports_offline_partitions(address: &str, access: &ConnectionSetti
     query(address, access).is_ok_and(|found| found.iter().any(is_offline))
 }
 
-/// Returns the nodes other than `skipped` that should get no replica, each with the reason. Queries them all at once, because
-/// some may be silent.
+/// Returns the nodes other than `skipped` that should get no replica, each with the reason.
 pub(in crate::cluster) fn unfit_nodes(
     view: &View,
     skipped: Option<i32>,
     access: &ConnectionSettings,
 ) -> Vec<(i32, &'static str)> {
-    let reports: Vec<(i32, Conditions)> = std::thread::scope(|scope| {
-        let nodes = view.nodes.iter().filter(|(id, node)| node.is_up && Some(**id) != skipped);
-        let threads =
-            Vec::from_iter(nodes.map(|(id, node)| {
-                scope.spawn(move || (*id, query(&node.address, access).unwrap_or_default()))
-            }));
-        let results = threads.into_iter().map(|thread| thread.join());
-        results.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
-    });
+    let reports =
+        super::query_in_parallel(view, skipped, |node| query(&node.address, access).unwrap_or_default());
     // If no node finds the store, there is no better choice.
-    let is_store_found = reports.iter().any(|(_, found)| !found.iter().any(lacks_store));
+    let is_store_found = reports.values().any(|found| !found.iter().any(lacks_store));
     let reason = |found: &Conditions| {
         if found.iter().any(|one| one.is(Kind::DiskFull)) {
             return Some("has a full disk");

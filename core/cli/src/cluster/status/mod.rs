@@ -154,17 +154,21 @@ fn query_each_node(view: &View, access: &ConnectionSettings) -> Responses {
             Ok(None) => Err("does not support Metadata".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-    // One after another, a silent node would use up the command's time, and those after it would seem silent too.
+    query_in_parallel(view, None, query)
+}
+
+/// Queries the nodes that are up, other than `skipped`. One after another, a silent node would use up the command's time, and
+/// those after it would seem silent too.
+fn query_in_parallel<T: Send>(
+    view: &View,
+    skipped: Option<i32>,
+    query: impl Fn(&Node) -> T + Sync,
+) -> BTreeMap<i32, T> {
+    let (query, nodes) = (&query, view.nodes.iter().filter(|(id, node)| node.is_up && Some(**id) != skipped));
     std::thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for (id, node) in view.nodes.iter().filter(|(_, node)| node.is_up) {
-            threads.push((*id, scope.spawn(move || query(node))));
-        }
-        let mut responses = Responses::new();
-        for (id, thread) in threads {
-            responses.insert(id, thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        }
-        responses
+        let threads = Vec::from_iter(nodes.map(|(id, node)| scope.spawn(move || (*id, query(node)))));
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
     })
 }
 
