@@ -4,15 +4,6 @@ use chronik_tests::loopdisk::LoopDisk;
 
 use super::*;
 
-fn fill_disk(cluster: &mut Cluster, node: i32) {
-    cluster.stop(node);
-    cluster.set_extra_settings(node, &["disk_reserve = \"1000000GiB\""]);
-    cluster.restart(node);
-    cluster.wait("the node tells the others of its full disk", FORMATION_TIMEOUT, |cluster| {
-        cluster.log(node).contains("the disk of this node is full")
-    });
-}
-
 fn free_disk(cluster: &mut Cluster, node: i32) {
     cluster.stop(node);
     cluster.set_extra_settings(node, &[]);
@@ -30,7 +21,8 @@ fn a_shrink_waits_while_writes_would_need_a_full_disk() {
     cluster.create_on_nodes("minimum", &[&[1, 2, 3, 5]], &minimum("3"));
     cluster.create_on_nodes("spare", &[&[1, 2, 3, 5]], &minimum("2"));
     cluster.create_on_nodes("freed", &[&[1, 2, 5]], &minimum("2"));
-    fill_disk(&mut cluster, 5);
+    cluster.stop(5);
+    restart_with_full_disk(&mut cluster, 5);
 
     let waiting: [(&str, &[i32]); 3] = [("majority", &[2, 5]), ("alone", &[5]), ("minimum", &[2, 3, 5])];
     let completing: [(&str, &[i32]); 2] = [("spare", &[2, 3, 5]), ("freed", &[1, 2])];
@@ -59,7 +51,8 @@ fn a_node_with_a_full_disk_gets_no_replica_until_it_has_space() {
     let _machine = lock::machine_shared();
     let mut cluster = start("full-target");
     cluster.create_on_nodes("t", &[&[1], &[1], &[2], &[3], &[4]], &[]);
-    fill_disk(&mut cluster, 5);
+    cluster.stop(5);
+    restart_with_full_disk(&mut cluster, 5);
 
     let (code, output) = cluster.try_command("cluster drain 1");
     assert!(code == Some(0) && output.contains("node 5 has a full disk"), "{output}");
@@ -125,7 +118,8 @@ fn recovered_and_new_partitions_avoid_a_full_disk() {
     cluster.create_on_nodes("busy", &[&[1, 2], &[1, 2], &[1, 2], &[1, 2]], &[]);
     cluster.create_on_nodes("alone", &[&[4], &[4], &[4]], &[]);
     cluster.create_on_nodes("pair", &[&[4, 1], &[4, 2], &[4, 3]], &[]);
-    fill_disk(&mut cluster, 5);
+    cluster.stop(5);
+    restart_with_full_disk(&mut cluster, 5);
     cluster.run_command("topic create new --partitions 5 --replicas 1");
     assert!((0..5).all(|partition| cluster.replicas("new", partition) != [5]));
     cluster.reassign("alone", &[5]);

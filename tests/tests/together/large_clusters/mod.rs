@@ -82,6 +82,15 @@ fn repair_log(cluster: &Cluster, node: i32) {
     program::run("log repair", Command::new(server_binary()).args(arguments).arg(cluster.data_dir(node)));
 }
 
+/// Starts a stopped node with a reserve that no disk has.
+fn restart_with_full_disk(cluster: &mut Cluster, node: i32) {
+    cluster.set_extra_settings(node, &["disk_reserve = \"1000000GiB\""]);
+    cluster.restart(node);
+    cluster.wait("the node tells the others of its full disk", FORMATION_TIMEOUT, |cluster| {
+        cluster.log(node).contains("the disk of this node is full")
+    });
+}
+
 fn wait_for_problem(cluster: &mut Cluster, problem: &str) {
     cluster.wait(problem, FORMATION_TIMEOUT, |cluster| {
         cluster.try_command("cluster health").1.contains(problem)

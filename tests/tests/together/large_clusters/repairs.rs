@@ -51,11 +51,7 @@ fn the_intact_replica_refills_the_others_although_its_disk_is_full() {
     repair_nodes_1_and_2(&mut cluster);
     // The node reports its disk before it meets the other replicas.
     [1, 2].into_iter().for_each(|node| _ = cluster.stop(node));
-    cluster.set_extra_settings(3, &["disk_reserve = \"1000000GiB\""]);
-    cluster.restart(3);
-    cluster.wait("node 3 is impaired", FORMATION_TIMEOUT, |cluster| {
-        cluster.log(3).contains("the disk of this node is full")
-    });
+    restart_with_full_disk(&mut cluster, 3);
     [1, 2].into_iter().for_each(|node| _ = cluster.restart(node));
     cluster.run_command("cluster drain 3 --timeout 60");
     assert_eq!(cluster.readable("t"), 5);
