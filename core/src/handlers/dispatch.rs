@@ -22,7 +22,7 @@ use chronik_net::rt::executor::yield_now;
 use chronik_net_client::connection::CLIENT_ID;
 
 use super::authorization::{self, AuthorizationResult};
-use super::cluster::{audit, metadata_changes};
+use super::cluster::{audit, configs, metadata_changes};
 use super::context::{Connection, HandlerContext};
 use super::data::{fetch, log_dirs, offsets, produce, producers};
 use super::groups::modern;
@@ -303,6 +303,10 @@ fn start_slow_path(
     let listener = connection.listener.clone();
     let context = context.clone();
     Box::pin(async move {
+        if let Request::DescribeConfigs(request) = &request {
+            let snapshot = context.router.snapshot();
+            return frame(configs::respond_in_steps(&snapshot, (&header, request), rejected, &meter).await);
+        }
         let reply = handle(&context, &header, caller, &listener, &access, &meter, request).await;
         let Some(mut reply) = reply else { return Outcome::Close };
         if let Some(change) = change {

@@ -80,7 +80,7 @@ pub use produce::{
     ProduceTopicResponse, RecordError,
 };
 pub use request::{DecodeError, Request, decode_request, decode_request_slice};
-pub use response::{Response, encode_response, encode_response_in_steps};
+pub use response::{Response, encode_configs_in_steps, encode_response, encode_response_in_steps};
 pub use shape::{ShapeError, check_request, check_response};
 pub use shared::{CurrentLeader, NodeEndpoint, TopicRef};
 pub use txn_markers::{TxnMarker, WriteTxnMarkersRequest};

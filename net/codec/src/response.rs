@@ -5,6 +5,7 @@
 //! version lacks. The caller should log the error and close the connection.
 
 use kafka_protocol::messages;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::protocol::Encodable;
 
 use super::api::ApiKey;
@@ -176,8 +177,7 @@ pub fn encode_response(header: &RequestHeader, response: Response) -> Result<Res
     encode_body(header, response)
 }
 
-/// Like [`encode_response`], but calls `pause` between the parts of a response that may describe thousands of topics or
-/// groups. Internal.
+/// Like [`encode_response`], but calls `pause` between the parts of a response that may list thousands of groups. Internal.
 ///
 /// # Errors
 /// If the response cannot be encoded in the request's version.
@@ -187,36 +187,53 @@ pub async fn encode_response_in_steps(
     response: Response,
     pause: impl AsyncFn(),
 ) -> Result<ResponseFrame, EncodeError> {
-    const RESOURCES_PER_STEP: usize = 64;
     const GROUPS_PER_STEP: usize = 1_024;
     match response {
-        Response::DescribeConfigs(configs) if header.api == ApiKey::DescribeConfigs => {
-            let mut writer = header.response_writer(0);
-            writer.i32(configs.throttle_time_ms);
-            finish_with_array(header, writer, configs.results, RESOURCES_PER_STEP, pause).await
-        }
         Response::ListGroups(list) if header.api == ApiKey::ListGroups => {
             let mut writer = header.response_writer(0);
             if header.api_version >= 1 {
                 writer.i32(list.throttle_time_ms);
             }
             writer.i16(list.error_code);
-            finish_with_array(header, writer, list.groups, GROUPS_PER_STEP, pause).await
+            writer.length(list.groups.len());
+            write_last_array(header, &mut writer, list.groups, GROUPS_PER_STEP, pause).await?;
+            writer.finish()
         }
         other => encode_response(header, other),
     }
 }
 
-/// Writes the array that is the last field of a response.
-async fn finish_with_array<M: Encodable>(
+/// Encodes a DescribeConfigs response from `count` results, each of which is dropped before the next is built: as structs,
+/// they need five times their size on the wire. Calls `pause` in between, and `throttle_ms` at the end. Internal.
+///
+/// # Errors
+/// If a result cannot be encoded in the request's version.
+#[doc(hidden)]
+pub async fn encode_configs_in_steps(
     header: &RequestHeader,
-    mut writer: Writer,
-    elements: Vec<M>,
-    elements_per_step: usize,
+    (count, results): (usize, impl Iterator<Item = DescribeConfigsResult>),
+    throttle_ms: impl FnOnce() -> i32,
     pause: impl AsyncFn(),
 ) -> Result<ResponseFrame, EncodeError> {
+    const RESOURCES_PER_STEP: usize = 32;
+    let mut writer = header.response_writer(0);
+    let throttle_at = writer.buffer_mut().len();
+    writer.i32(0);
+    writer.length(count);
+    write_last_array(header, &mut writer, results, RESOURCES_PER_STEP, pause).await?;
+    writer.buffer_mut()[throttle_at..][..4].copy_from_slice(&throttle_ms().to_be_bytes());
+    writer.finish()
+}
+
+/// Writes the elements of the array that is the last field of a response.
+async fn write_last_array<M: Encodable>(
+    header: &RequestHeader,
+    writer: &mut Writer,
+    elements: impl IntoIterator<Item = M>,
+    elements_per_step: usize,
+    pause: impl AsyncFn(),
+) -> Result<(), EncodeError> {
     let (api, version) = (header.api.name(), header.api_version);
-    writer.length(elements.len());
     for (count, element) in (1_usize..).zip(elements) {
         let encoded = element.encode(writer.buffer_mut(), version);
         encoded.map_err(|error| EncodeError::Refused { api, version, reason: error.to_string() })?;
@@ -225,7 +242,7 @@ async fn finish_with_array<M: Encodable>(
         }
     }
     writer.end_struct();
-    writer.finish()
+    Ok(())
 }
 
 fn encode_with_kafka_protocol<M: Encodable>(

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use chronik_net::codec::{EncodeError, RequestHeader, Response, ResponseFrame, encode_configs_in_steps};
+use chronik_net::rt::executor::yield_now;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
@@ -20,6 +22,7 @@ use crate::config::layers::{
     BrokerLayers, ConfigMap, Source, SourcedValue, topic_value, topic_values_by_precedence,
 };
 use crate::config::tables::{broker_configs, client_metrics_configs, group_configs, topic_configs};
+use crate::handlers::quotas::QuotaMeter;
 use crate::metadata::controller::configs::{
     RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP, RESOURCE_TOPIC,
 };
@@ -31,9 +34,6 @@ pub(crate) const RESOURCE_BROKER_LOGGER: i8 = 8;
 
 /// Kafka's config source for logger levels.
 const SOURCE_BROKER_LOGGER: i8 = 6;
-
-/// Number of resources after which the shard's other work gets a turn. A topic has about 50 configs.
-const RESOURCES_PER_STEP: usize = 32;
 
 /// Number of resources that one request may describe in addition to the cluster's topics. Any name is a group with configs.
 const OTHER_RESOURCES_MAX: usize = 10_000;
@@ -47,25 +47,27 @@ pub fn describe_configs(snapshot: &Snapshot, request: &DescribeConfigsRequest) -
     DescribeConfigsResponse::default().with_results(results(snapshot, request).collect())
 }
 
-/// Like [`describe_configs`], but yields, because tools describe thousands of topics in one request.
-pub(crate) async fn describe_in_steps(
+/// Like [`describe_configs`], but encodes one resource at a time and yields, because tools describe thousands of topics in
+/// one request. `denied` is the response for the resources that the client may not see, which follow the others.
+pub(crate) async fn respond_in_steps(
     snapshot: &Snapshot,
-    request: &DescribeConfigsRequest,
-) -> DescribeConfigsResponse {
-    let mut response = DescribeConfigsResponse::default();
-    for result in results(snapshot, request) {
-        response.results.push(result);
-        if response.results.len() % RESOURCES_PER_STEP == 0 {
-            chronik_net::rt::executor::yield_now().await;
-        }
-    }
-    response
+    (header, request): (&RequestHeader, &DescribeConfigsRequest),
+    denied: Option<Response>,
+    meter: &QuotaMeter,
+) -> Result<ResponseFrame, EncodeError> {
+    let allowed = results(snapshot, request);
+    let denied = match denied {
+        Some(Response::DescribeConfigs(response)) => response.results,
+        _ => Vec::new(),
+    };
+    let results = (allowed.len() + denied.len(), allowed.chain(denied));
+    encode_configs_in_steps(header, results, || meter.throttle_ms(), yield_now).await
 }
 
 fn results(
     snapshot: &Snapshot,
     request: &DescribeConfigsRequest,
-) -> impl Iterator<Item = DescribeConfigsResult> {
+) -> impl ExactSizeIterator<Item = DescribeConfigsResult> {
     // Describe a repeated resource only once, so that a small request cannot produce a million listings.
     let mut seen = BTreeSet::new();
     let distinct = request.resources.iter().filter(move |resource| {
@@ -74,7 +76,7 @@ fn results(
         seen.insert((resource.resource_type, &*resource.resource_name, keys))
     });
     let (mut described_count, limit) = (0, snapshot.topics.len() + OTHER_RESOURCES_MAX);
-    distinct.map(move |resource| {
+    Vec::from_iter(distinct).into_iter().map(move |resource| {
         let row = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());

@@ -85,7 +85,7 @@ pub async fn handle(
             },
         ),
         Request::DescribeConfigs(request) => {
-            Response::DescribeConfigs(configs::describe_in_steps(&snapshot, &request).await)
+            Response::DescribeConfigs(configs::describe_configs(&snapshot, &request))
         }
         Request::ListConfigResources(request) => Response::ListConfigResources(
             config_resources::list_config_resources(&snapshot, &request, version, listener),

@@ -153,6 +153,25 @@ fn a_list_of_groups_that_is_encoded_in_steps_has_the_same_bytes() {
 }
 
 #[test]
+fn configs_that_are_encoded_in_steps_have_the_same_bytes() {
+    let result = kafka_protocol::messages::describe_configs_response::DescribeConfigsResult::default();
+    let results = vec![result.with_resource_name(text("t")).with_configs(vec![Default::default()]); 70];
+    let response = kafka_protocol::messages::DescribeConfigsResponse::default().with_throttle_time_ms(3);
+    let response = Response::DescribeConfigs(response.with_results(results.clone()));
+    for version in 1..=4 {
+        let header = header(ApiKey::DescribeConfigs, version);
+        let pauses = std::cell::Cell::new(0);
+        let pause = async || pauses.set(pauses.get() + 1);
+        let results = (results.len(), results.iter().cloned());
+        let encoding = std::pin::pin!(crate::encode_configs_in_steps(&header, results, || 3, pause));
+        let polled = encoding.poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+        let std::task::Poll::Ready(frame) = polled else { panic!("the pause does not wait") };
+        let expected = encode_response(&header, response.clone()).unwrap();
+        assert_eq!((frame.unwrap().to_contiguous(), pauses.get()), (expected.to_contiguous(), 2));
+    }
+}
+
+#[test]
 fn a_response_that_does_not_fit_its_request_is_an_error_not_a_frame() {
     let list = Response::ListGroups(ListGroupsResponse::default());
     let result = encode_response(&header(ApiKey::Heartbeat, 0), list);
