@@ -21,10 +21,11 @@ fn a_lost_leader_is_reported_without_an_election() {
 
 /// In these runs, a paused controller is asked for the current metadata, a node misses the removal of one that it has fenced,
 /// a replaced directory registers again, a follower cannot prepare its next WAL segment, two recoveries overlap, a new directory
-/// is unregistered, and a replica is assigned again while the request for its new id is late.
+/// is unregistered, a replica is assigned again while the request for its new id is late, and a node registers while its
+/// removal is being committed.
 #[test]
 fn large_clusters_that_once_failed() {
-    for seed in [301_044, 300_076, 303_093, 303_195, 402_025, 611_147, 612_231, 680_378] {
+    for seed in [301_044, 300_076, 303_093, 303_195, 402_025, 611_147, 612_231, 680_378, 760_166] {
         run(&RunPlan::large(seed)).unwrap_or_else(|reason| panic!("{reason}"));
     }
 }

@@ -228,13 +228,16 @@ impl ControllerHost {
     /// Returns the rejection if a node may not register. That is the case if the node was removed, if its directory has
     /// just been replaced, or if a live node has the same id and another data directory (core/docs/safety.md, rule 8).
     fn registration_error(&self, node: NodeId, broker: &Broker, now_ms: u64) -> Option<ControllerReply> {
-        if self.state.is_unregistered(&broker.directory) {
+        // A removal that is not committed yet counts: the directory would otherwise get a second peer id behind it, and the
+        // other voters would stop accepting the only one that it has.
+        let planned = self.controller.as_ref()?.speculative_state();
+        if planned.is_unregistered(&broker.directory) {
             let reason =
                 format!("node {node} was removed from the cluster: start it on an empty data directory");
             return Some(ControllerReply::Refused(ResponseError::BrokerIdNotRegistered, reason));
         }
         // Such a directory still has its old replica of the metadata log, and so would never learn of a new one.
-        let members = self.controller.as_ref()?.speculative_state().metadata_replicas();
+        let members = planned.metadata_replicas();
         let is_registered = members.of_node(node).is_some_and(|member| member.directory == broker.directory);
         if !is_registered
             && members.removing.iter().any(|one| one.directory == broker.directory && members.is_lost(one))

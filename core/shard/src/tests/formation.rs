@@ -415,6 +415,34 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
     }
 }
 
+/// With a second peer id, the node could no longer vote for its own removal, which needs that vote while another node is down.
+#[test]
+fn a_registration_behind_an_uncommitted_removal_is_rejected() {
+    use chronik_net_codec::messages::{BrokerId, UnregisterBrokerRequest};
+    let mut cluster = formed_cluster();
+    cluster.advance(1_000);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let (dead, removed) =
+        (cluster.other_running_nodes(controller)[0], cluster.other_running_nodes(controller)[1]);
+    let broker = cluster[removed].shard.controller.as_ref().expect("shard 0").local_broker.clone();
+    cluster.kill(dead, true);
+    let [_, registration] = [
+        ControllerRequest::UnregisterBroker(
+            UnregisterBrokerRequest::default().with_broker_id(BrokerId(removed)),
+        ),
+        ControllerRequest::Register(NodeId(removed), Box::new(broker)),
+    ]
+    .map(|request| {
+        cluster[controller]
+            .send(crate::Request::Controller { request: Box::new(request), timeout_ms: 10_000 })
+    });
+    let reply = format!("{:?}", cluster.wait_for_reply(controller, registration));
+    assert!(reply.contains("was removed"), "{reply}");
+    cluster.advance(5_000);
+    assert!(!cluster[controller].shard.context.snapshot.brokers.contains_key(&NodeId(removed)));
+    assert_eq!(create_topic_via(&mut cluster, controller, TOPIC, 1), 0, "the metadata quorum has a majority");
+}
+
 /// The removal is accepted because the dead node is not fenced yet, so the removed node remains a voter.
 #[test]
 fn empty_directory_waits_while_the_metadata_quorum_needs_its_removed_node() {
