@@ -628,7 +628,9 @@ struct Substitutes<'a> {
 
 impl<'a> Substitutes<'a> {
     fn new(state: &'a MetadataState, live_nodes: &'a BTreeSet<NodeId>, full_nodes: BTreeSet<NodeId>) -> Self {
-        let eligible = live_nodes.iter().filter(|node| !state.draining().contains(node));
+        // A node stays live until its removal is committed.
+        let stays = |node: &&NodeId| state.brokers().contains_key(node) && !state.draining().contains(node);
+        let eligible = live_nodes.iter().filter(stays);
         let mut replica_counts: BTreeMap<NodeId, usize> = eligible.map(|node| (*node, 0)).collect();
         let partitions = state.topics().values().flat_map(|topic| &topic.partitions);
         for replica in partitions.flat_map(|partition| &*partition.replicas) {

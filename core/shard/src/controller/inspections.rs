@@ -11,13 +11,13 @@ use chronik_core_health::recovery::RecoveryRequest;
 use chronik_core_metadata::command::RequestId;
 use chronik_core_metadata::controller::Plan;
 use chronik_core_metadata::membership::{ReplicaMessage, ReplicaReports, ReplicaStatus};
-use chronik_core_metadata::state::Broker;
+use chronik_core_metadata::state::{Broker, MetadataState};
 use chronik_net_codec::messages::UpdateFeaturesResponse;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_net_codec::tags;
 use chronik_wal::planted::InternalBug;
 use chronik_wal::tiered::History;
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+use chronik_wal::types::{NodeId, RaftGroupId};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
@@ -61,8 +61,8 @@ pub(super) struct Inspection {
     awaited: BTreeSet<(RaftGroupId, NodeId)>,
     reports: ReplicaReports,
     progress_at_ms: u64,
-    /// The first peer id that was free when it began.
-    next_peer: PeerId,
+    /// The committed metadata when it began.
+    metadata: MetadataState,
     /// Only a takeover has one.
     probe: Option<Probe>,
     /// The nodes as they were when it began. Only a recovery that accepts a loss has them.
@@ -106,6 +106,21 @@ impl Inspection {
             );
         }
     }
+}
+
+/// Returns the partitions whose reports are outdated. A report says nothing about a replica that was assigned after it, such
+/// as that of another recovery. If a move has completed since, the replicas that remain have described themselves as learners.
+fn groups_with_other_replicas(before: &MetadataState, now: &MetadataState) -> BTreeSet<RaftGroupId> {
+    let partitions = now.topics().values().flat_map(|topic| {
+        (0..).zip(&topic.partitions).map(|(index, partition)| (before.partition(&topic.id, index), partition))
+    });
+    let changed = partitions.filter(|(earlier, partition)| {
+        earlier.is_none_or(|earlier| {
+            earlier.replicas.len() != partition.replicas.len()
+                || partition.replicas.iter().any(|replica| !earlier.replicas.contains(replica))
+        })
+    });
+    changed.map(|(_, partition)| partition.group).collect()
 }
 
 /// Returns the reply with these results. An older controller ignores the request, and replies without the tag.
@@ -219,7 +234,6 @@ impl ControllerHost {
         replicas.into_iter().for_each(|(group, node)| unsent.entry(node).or_default().push(group));
         let (id, nodes) = (self.forwards.new_query_id(), Vec::from_iter(unsent.keys().copied()));
         let (awaited, reports) = Default::default();
-        let (progress_at_ms, (_, next_peer)) = (context.now.mono_ms, self.state.next_ids());
         let probe = match request.purpose {
             Purpose::Takeover(node, _) => Some(self.propose_probe(context, node)),
             Purpose::Recovery(_) => None,
@@ -232,8 +246,8 @@ impl ControllerHost {
             unsent,
             awaited,
             reports,
-            progress_at_ms,
-            next_peer,
+            progress_at_ms: context.now.mono_ms,
+            metadata: self.state.clone(),
             probe,
             nodes: processes,
             held_barriers: Vec::new(),
@@ -297,7 +311,7 @@ impl ControllerHost {
     fn plan_inspected_request(
         &mut self,
         context: &mut ShardContext,
-        Inspection { request, mut reports, next_peer, probe, nodes, .. }: Inspection,
+        Inspection { request, mut reports, metadata, probe, nodes, .. }: Inspection,
     ) {
         let InspectedRequest { requester, id, deadline_ms, purpose } = request;
         // No replica ignores a node that has failed since. One that has restarted since ignores none, and accepts clients.
@@ -334,12 +348,7 @@ impl ControllerHost {
                 self.reply_without_change(context, requester, reply, timeout_ms)
             }
             Purpose::Recovery(request) => {
-                // A report says nothing about a replica that was assigned after it, such as that of another recovery.
-                let topics = controller.speculative_state().topics().values();
-                let changed: BTreeSet<RaftGroupId> = (topics.flat_map(|topic| &topic.partitions))
-                    .filter(|partition| partition.replicas.iter().any(|replica| replica.peer >= next_peer))
-                    .map(|partition| partition.group)
-                    .collect();
+                let changed = groups_with_other_replicas(&metadata, controller.speculative_state());
                 reports.retain(|(group, _), _| !changed.contains(group));
                 let generation = History::next_generation(self.state.store_generation(), context.now.wall_ms);
                 let snapshot = self.builder.current();

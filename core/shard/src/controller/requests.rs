@@ -231,15 +231,18 @@ impl ControllerHost {
         // A removal that is not committed yet counts: the directory would otherwise get a second peer id behind it, and the
         // other voters would stop accepting the only one that it has.
         let planned = self.controller.as_ref()?.speculative_state();
-        if planned.is_unregistered(&broker.directory) {
+        let members = planned.metadata_replicas();
+        let is_member = members.of_node(node).is_some_and(|member| member.directory == broker.directory);
+        let is_removed_voter = !is_member
+            && !members.replicas.is_empty()
+            && planned.brokers().get(&node).is_some_and(|known| known.directory == broker.directory);
+        if is_removed_voter || planned.is_unregistered(&broker.directory) {
             let reason =
                 format!("node {node} was removed from the cluster: start it on an empty data directory");
             return Some(ControllerReply::Refused(ResponseError::BrokerIdNotRegistered, reason));
         }
         // Such a directory still has its old replica of the metadata log, and so would never learn of a new one.
-        let members = planned.metadata_replicas();
-        let is_registered = members.of_node(node).is_some_and(|member| member.directory == broker.directory);
-        if !is_registered
+        if !is_member
             && members.removing.iter().any(|one| one.directory == broker.directory && members.is_lost(one))
         {
             let reason = crate::topics::replaced_directory_error(node);

@@ -74,6 +74,11 @@ impl ControllerHost {
         let state = self.controller.as_ref()?.speculative_state();
         let replaces_voter = !state.brokers().contains_key(&node)
             && state.leaving().any(|one| one.node == node && one.directory != broker.directory);
+        // Only the commit of the removal shows that this controller still has a quorum.
+        if replaces_voter && self.state.brokers().contains_key(&node) {
+            let reason = format!("node {node} is being removed, and can join again once that is committed");
+            return Some(ControllerReply::Refused(ResponseError::RequestTimedOut, reason));
+        }
         (replaces_voter && !context.has_quorum_without(RaftGroupId::METADATA, Some(node))).then(|| {
             let reason = format!(
                 "node {node} was removed, but the metadata quorum has no majority without the data directory that it had \

@@ -1,6 +1,7 @@
 //! Tests of three nodes that start empty: they form a cluster, accept changes on any node, and report the
 //! same leaders.
 
+use chronik_core_metadata::state::Broker;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::*;
@@ -415,32 +416,52 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
     }
 }
 
-/// With a second peer id, the node could no longer vote for its own removal, which needs that vote while another node is down.
-#[test]
-fn a_registration_behind_an_uncommitted_removal_is_rejected() {
-    use chronik_net_codec::messages::{BrokerId, UnregisterBrokerRequest};
+/// Kills one follower, which is not fenced yet. Then sends the removal of the other one, and right behind it that node's
+/// registration. Returns the active controller, and its reply to the latter.
+fn register_behind_removal(
+    removal: fn(i32, uuid::Uuid) -> ControllerRequest,
+    change: fn(&mut Broker),
+) -> (Cluster, i32, String) {
     let mut cluster = formed_cluster();
     cluster.advance(1_000);
     let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
-    let (dead, removed) =
-        (cluster.other_running_nodes(controller)[0], cluster.other_running_nodes(controller)[1]);
-    let broker = cluster[removed].shard.controller.as_ref().expect("shard 0").local_broker.clone();
+    let [dead, removed] = cluster.other_running_nodes(controller)[..] else { panic!("three nodes") };
+    let mut broker = cluster[removed].shard.controller.as_ref().expect("shard 0").local_broker.clone();
+    let removal = removal(removed, broker.directory);
+    change(&mut broker);
     cluster.kill(dead, true);
-    let [_, registration] = [
-        ControllerRequest::UnregisterBroker(
-            UnregisterBrokerRequest::default().with_broker_id(BrokerId(removed)),
-        ),
-        ControllerRequest::Register(NodeId(removed), Box::new(broker)),
-    ]
-    .map(|request| {
-        cluster[controller]
-            .send(crate::Request::Controller { request: Box::new(request), timeout_ms: 10_000 })
-    });
+    let [_, registration] = [removal, ControllerRequest::Register(NodeId(removed), Box::new(broker))]
+        .map(|request| Request::Controller { request: Box::new(request), timeout_ms: 10_000 })
+        .map(|request| cluster[controller].send(request));
     let reply = format!("{:?}", cluster.wait_for_reply(controller, registration));
-    assert!(reply.contains("was removed"), "{reply}");
-    cluster.advance(5_000);
-    assert!(!cluster[controller].shard.context.snapshot.brokers.contains_key(&NodeId(removed)));
-    assert_eq!(create_topic_via(&mut cluster, controller, TOPIC, 1), 0, "the metadata quorum has a majority");
+    (cluster, controller, reply)
+}
+
+/// With a second peer id, the node could no longer vote for its own removal, which needs that vote while another node is down.
+#[test]
+fn a_registration_behind_an_uncommitted_removal_is_rejected() {
+    use chronik_net_codec::messages::{RemoveRaftVoterRequest, UnregisterBrokerRequest};
+    let unregistration = |node: i32, _| {
+        ControllerRequest::UnregisterBroker(UnregisterBrokerRequest::default().with_broker_id(node.into()))
+    };
+    let voter_removal = |node, directory| {
+        let request = RemoveRaftVoterRequest::default().with_cluster_id(None).with_voter_id(node);
+        ControllerRequest::RemoveVoter(request.with_voter_directory_id(directory))
+    };
+    let restart: fn(&mut Broker) = |broker| broker.incarnation = uuid::Uuid::max();
+    let new_disk: fn(&mut Broker) = |broker| broker.directory = uuid::Uuid::max();
+    for ((mut cluster, controller, reply), reason) in [
+        (register_behind_removal(unregistration, restart), "was removed"),
+        (register_behind_removal(voter_removal, restart), "was removed"),
+        (register_behind_removal(unregistration, new_disk), "is being removed"),
+    ] {
+        assert!(reply.contains(reason), "{reply}");
+        cluster.advance(5_000);
+        let request = create_topic_request_with_replicas(TOPIC, 1, 1, &[]);
+        let created = cluster.call(controller, request);
+        let snapshot = &cluster[controller].shard.context.snapshot;
+        assert!(snapshot.topic(TOPIC).is_some(), "{created:?} after {reply}");
+    }
 }
 
 /// The removal is accepted because the dead node is not fenced yet, so the removed node remains a voter.

@@ -225,7 +225,7 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
 }
 
 /// Returns a partition with one replica, its node and another one. Neither is the active controller.
-fn with_one_replica() -> (Cluster, RaftGroupId, [i32; 2]) {
+pub(super) fn with_one_replica() -> (Cluster, RaftGroupId, [i32; 2]) {
     let mut cluster = Cluster::new();
     let group = cluster.create_topic_with_replicas(TOPIC, 1, 1, &[]);
     let controller = cluster.wait_for_leader(RaftGroupId::METADATA);

@@ -1,11 +1,11 @@
-//! Tests of a node that returns while the recovery that gives it up is being committed.
+//! Tests of what changes during a recovery: a node returns that it gives up, or a move completes.
 
 use chronik_net_codec::messages::UpdateFeaturesRequest;
 use chronik_net_codec::{ErrorCode, tags};
 use chronik_raft::eraftpb::MessageType;
 use chronik_wal::types::RaftGroupId;
 
-use super::membership::reassign;
+use super::membership::{partition_view, reassign, with_one_replica};
 use super::*;
 use crate::controller::{ControllerReply, ControllerRequest};
 use crate::message::*;
@@ -26,7 +26,10 @@ fn with_dead_node() -> (Cluster, RaftGroupId, [i32; 3]) {
 }
 
 fn request_recovery(cluster: &mut Cluster, controller: i32, dead: i32) -> Call {
-    let json = format!(r#"{{"dead_nodes": [{dead}], "accepts_loss": true}}"#);
+    send_recovery(cluster, controller, format!(r#"{{"dead_nodes": [{dead}], "accepts_loss": true}}"#))
+}
+
+fn send_recovery(cluster: &mut Cluster, controller: i32, json: String) -> Call {
     let request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::RECOVERY, json.into());
     let request = Box::new(ControllerRequest::UpdateFeatures(request, 1));
     cluster[controller].send(Request::Controller { request, timeout_ms: 5_000 })
@@ -97,6 +100,34 @@ fn an_inspection_holds_read_barriers_and_fails_if_a_node_starts_meanwhile() {
             matches!(&reply, Reply::Controller(reply) if matches!(**reply, ControllerReply::AutoCreate(_)))
         );
     }
+}
+
+#[test]
+fn a_partition_whose_move_completes_during_an_inspection_is_not_recovered() {
+    let (mut cluster, group, [source, destination]) = with_one_replica();
+    let slow_group = cluster.create_topic("slow", 1, &[]);
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    cluster.advance(5_000);
+    assert_eq!(cluster.produce(source, group, small_batch(), Acks::All).error, ErrorCode::None);
+    let offsets = cluster.read_all(group, 0);
+    // The destination describes a replica that has no records yet.
+    cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
+        PeerMessage::Repair { group, .. } => *group == slow_group,
+        PeerMessage::Raft { group: raft_group, .. } => *raft_group == group,
+        _ => false,
+    }));
+    reassign(&mut cluster, &[destination]);
+    cluster.advance(50);
+    let peer = partition_view(&cluster).target()[0].peer;
+    let recovery = send_recovery(&mut cluster, controller, r#"{"accepts_loss": true}"#.to_owned());
+    cluster.advance(10);
+    cluster.drop_filter = None;
+    cluster.wait_until("the move is complete", |cluster| partition_view(cluster).replicas.len() == 1);
+    assert!(cluster[controller].take_reply(recovery).is_none(), "the inspection has ended too early");
+    let reply = cluster.wait_for_reply(controller, recovery);
+    cluster.advance(5_000);
+    assert_eq!(cluster.read_all(group, 0), offsets, "{reply:?}");
+    assert_eq!(peer_id(&cluster, destination, group), peer.0, "{reply:?}");
 }
 
 #[test]

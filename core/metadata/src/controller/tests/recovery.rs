@@ -65,6 +65,12 @@ fn a_node_of_this_version_need_not_be_named() {
 }
 
 #[test]
+fn a_live_node_that_is_being_removed_is_no_substitute() {
+    let result = recover(Command::UnregisterBroker { node: NodeId(2) }, &[4, 5], false);
+    assert!(result.replicas.len() == 3 && !result.replicas.contains(&2), "{result:?}");
+}
+
+#[test]
 fn an_unclean_election_gives_up_no_unregistered_node() {
     let unregistration = || Command::UnregisterBroker { node: NodeId(5) };
     let refused = recover(unregistration(), &[], true);
