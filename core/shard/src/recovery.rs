@@ -171,6 +171,7 @@ impl ShardContext {
             awaited_nodes: self.nodes_with_older_records(group),
             has_earlier_files: false,
             is_unrepairable_choice: false,
+            has_changed: false,
             is_compacted: may_be_compacted(partition),
             voters: voters.copied().map(PeerId).collect(),
             outgoing_voters: outgoing_voters.copied().map(PeerId).collect(),

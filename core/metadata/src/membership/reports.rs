@@ -45,6 +45,9 @@ pub struct ReplicaReport {
     /// Whether it may have been compacted, here or on the replica that it was copied from.
     #[serde(default)]
     pub is_compacted: bool,
+    /// Whether it differs from an earlier report of the same inspection. The controller sets this.
+    #[serde(skip)]
+    pub has_changed: bool,
 }
 
 /// What a node has of a partition.

@@ -45,17 +45,10 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
     for node in holders.intersection(live_nodes).copied() {
         match reports.get(&(partition.group, node)) {
             Some(ReplicaStatus::Intact(report)) if copies.iter().any(|one| one.peer == report.peer) => {
+                silent = report.has_changed.then_some(node).or(silent);
                 intact.push((node, report))
             }
-            // That node is about to start the partition empty, and to accept records.
-            Some(ReplicaStatus::Absent)
-                if awaited.is_some_and(|one| {
-                    let chosen = Replica { node, peer: one.peer };
-                    one.source.is_none() && copies.contains(&chosen) && !is_replaced(chosen, copies)
-                }) =>
-            {
-                silent = Some(node)
-            }
+            Some(ReplicaStatus::Absent) if is_starting_empty(evidence, node) => silent = Some(node),
             Some(ReplicaStatus::Absent) => {}
             Some(ReplicaStatus::Corrupt) => corrupt.push(node),
             // The node's metadata is behind if it reports a replica that is no longer assigned.
@@ -88,7 +81,7 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
     }
     if let Some(node) = silent {
         return Selection::Blocked(format!(
-            "node {node} is up, but has not described its replica: try again, or upgrade that node"
+            "node {node} is up, but its replica is changing, or the node has not described it: try again, or upgrade that node"
         ));
     }
     // A new replica may not have caught up with its log start. It would hide the records that follow its end.
@@ -110,6 +103,18 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
                 .to_owned(),
         ),
         (None, _, []) => Selection::NoCopy(best),
+    }
+}
+
+/// Returns whether a node is about to create a replica that needs no copy to accept records: a first replica of a new partition,
+/// or the one with which a recovery starts the partition empty.
+fn is_starting_empty(evidence: &Evidence<'_>, node: NodeId) -> bool {
+    let is_current = |replica: Replica| {
+        replica.node == node && evidence.copies.contains(&replica) && !is_replaced(replica, &evidence.copies)
+    };
+    match evidence.awaited {
+        Some(recovery) => recovery.source.is_none() && is_current(Replica { node, peer: recovery.peer }),
+        None => evidence.partition.base().into_iter().any(is_current),
     }
 }
 

@@ -4,6 +4,7 @@
 //! Runs on shard 0 of the active controller. Invariants: the number of inspections is bounded, and so is the number of each
 //! one's messages in flight. An inspection ends when all replicas have responded, or when none has for a while. No read
 //! barrier completes during the inspection of a recovery that may give up a node, because the replicas learn the outcome from one.
+//! Reports are from different moments, so a partition whose members may be changing is recovered only after two equal rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,6 +61,8 @@ pub(super) struct Inspection {
     unsent: BTreeMap<NodeId, Vec<RaftGroupId>>,
     awaited: BTreeSet<(RaftGroupId, NodeId)>,
     reports: ReplicaReports,
+    /// The first reports of the replicas that are described twice, once the second round has begun.
+    first_reports: Option<ReplicaReports>,
     progress_at_ms: u64,
     /// The committed metadata when it began.
     metadata: MetadataState,
@@ -82,6 +85,36 @@ impl Inspection {
     /// Returns the nodes that it may give up.
     fn absent_nodes(&self) -> Vec<NodeId> {
         self.nodes.iter().flatten().filter(|(_, process)| !process.is_live).map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the replicas that must describe themselves again: those of moving partitions in which none leads.
+    fn begin_second_round(&mut self) -> Vec<(RaftGroupId, NodeId)> {
+        if self.first_reports.is_some() || !matches!(self.request.purpose, Purpose::Recovery(_)) {
+            return Vec::new();
+        }
+        let partitions = self.metadata.topics().values().flat_map(|topic| &topic.partitions);
+        let mut groups =
+            BTreeSet::from_iter(partitions.filter(|one| one.is_reassigning()).map(|one| one.group));
+        for ((group, _), status) in &self.reports {
+            if matches!(status, ReplicaStatus::Intact(report) if report.leads) {
+                groups.remove(group);
+            }
+        }
+        let (repeated, others): (ReplicaReports, _) =
+            std::mem::take(&mut self.reports).into_iter().partition(|((group, _), _)| groups.contains(group));
+        self.reports = others;
+        self.first_reports.insert(repeated).keys().copied().collect()
+    }
+
+    /// Marks or discards each report of the second round that differs from the first, so that no recovery rests on it.
+    fn compare_rounds(&mut self) {
+        for (replica, first) in self.first_reports.iter().flatten() {
+            match self.reports.get_mut(replica).filter(|second| *second != first) {
+                Some(ReplicaStatus::Intact(report)) => report.has_changed = true,
+                Some(_) => drop(self.reports.remove(replica)),
+                None => {}
+            }
+        }
     }
 
     fn is_complete(&self, context: &ShardContext) -> bool {
@@ -230,10 +263,7 @@ impl ControllerHost {
         if self.inspections.len() >= INSPECTIONS_MAX {
             return self.retry_with_next_leader(context, request.requester);
         }
-        let mut unsent = BTreeMap::<NodeId, Vec<RaftGroupId>>::new();
-        replicas.into_iter().for_each(|(group, node)| unsent.entry(node).or_default().push(group));
-        let (id, nodes) = (self.forwards.new_query_id(), Vec::from_iter(unsent.keys().copied()));
-        let (awaited, reports) = Default::default();
+        let (unsent, awaited, reports) = Default::default();
         let probe = match request.purpose {
             Purpose::Takeover(node, _) => Some(self.propose_probe(context, node)),
             Purpose::Recovery(_) => None,
@@ -241,17 +271,31 @@ impl ControllerHost {
         let accepts_loss = matches!(&request.purpose, Purpose::Recovery(request) if request.accepts_loss);
         let processes = (accepts_loss && !InternalBug::ReturnedNodeAccepted.is_planted())
             .then(|| self.node_processes(context));
-        let mut inspection = Inspection {
+        let inspection = Inspection {
             request,
             unsent,
             awaited,
             reports,
-            progress_at_ms: context.now.mono_ms,
+            first_reports: None,
+            progress_at_ms: 0,
             metadata: self.state.clone(),
             probe,
             nodes: processes,
             held_barriers: Vec::new(),
         };
+        self.begin_round(context, inspection, replicas);
+    }
+
+    fn begin_round(
+        &mut self,
+        context: &mut ShardContext,
+        mut inspection: Inspection,
+        replicas: Vec<(RaftGroupId, NodeId)>,
+    ) {
+        (inspection.unsent, inspection.awaited) = Default::default();
+        inspection.progress_at_ms = context.now.mono_ms;
+        replicas.into_iter().for_each(|(group, node)| inspection.unsent.entry(node).or_default().push(group));
+        let (id, nodes) = (self.forwards.new_query_id(), Vec::from_iter(inspection.unsent.keys().copied()));
         nodes.into_iter().for_each(|node| inspection.send(context, id, node, IN_FLIGHT_MAX));
         if inspection.is_complete(context) {
             return self.end_inspection(context, inspection);
@@ -303,6 +347,11 @@ impl ControllerHost {
     }
 
     fn end_inspection(&mut self, context: &mut ShardContext, mut inspection: Inspection) {
+        let repeated = inspection.begin_second_round();
+        if !repeated.is_empty() && self.is_active_controller() {
+            return self.begin_round(context, inspection, repeated);
+        }
+        inspection.compare_rounds();
         let held_barriers = std::mem::take(&mut inspection.held_barriers);
         self.plan_inspected_request(context, inspection);
         held_barriers.into_iter().for_each(|requester| self.retry_with_next_leader(context, requester));

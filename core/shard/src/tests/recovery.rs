@@ -1,9 +1,12 @@
 //! Tests of what changes during a recovery: a node returns that it gives up, or a move completes.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use chronik_net_codec::messages::UpdateFeaturesRequest;
 use chronik_net_codec::{ErrorCode, tags};
 use chronik_raft::eraftpb::MessageType;
-use chronik_wal::types::RaftGroupId;
+use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::membership::{partition_view, reassign, with_one_replica};
 use super::*;
@@ -128,6 +131,63 @@ fn a_partition_whose_move_completes_during_an_inspection_is_not_recovered() {
     cluster.advance(5_000);
     assert_eq!(cluster.read_all(group, 0), offsets, "{reply:?}");
     assert_eq!(peer_id(&cluster, destination, group), peer.0, "{reply:?}");
+}
+
+#[test]
+fn a_partition_that_is_created_during_an_inspection_is_not_recovered() {
+    let mut cluster = Cluster::new();
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    let slow_group = cluster.create_topic("slow", 1, &[]);
+    cluster.advance(5_000);
+    for round in 0..3 {
+        // One follower learns of the topic only after it has described its replica.
+        let late = NodeId(cluster.other_running_nodes(controller)[round % 2]);
+        cluster.drop_filter = Some(Box::new(move |_, to, message| match message {
+            PeerMessage::Repair { group, .. } => *group == slow_group,
+            PeerMessage::Raft { group, .. } => *group == RaftGroupId::METADATA && to == late,
+            _ => false,
+        }));
+        let name = format!("new-{round}");
+        cluster.call(controller, create_topic_request_with_replicas(&name, 3, 1, &[]));
+        let recovery = send_recovery(&mut cluster, controller, r#"{"accepts_loss": true}"#.to_owned());
+        cluster.advance(10);
+        cluster.drop_filter = None;
+        let reply = format!("{:?}", cluster.wait_for_reply(controller, recovery));
+        assert!(reply.contains(&name) && !reply.contains("restart_empty"), "{reply}");
+    }
+}
+
+/// The destination describes itself before the move, and the source after it, while the controller has yet to learn of that.
+#[test]
+fn reports_from_before_and_after_a_move_cause_no_recovery() {
+    let (mut cluster, group, [source, destination]) = with_one_replica();
+    let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
+    cluster.advance(5_000);
+    assert_eq!(cluster.produce(source, group, small_batch(), Acks::All).error, ErrorCode::None);
+    let held = Rc::new(RefCell::new(None));
+    let hold = Rc::clone(&held);
+    cluster.drop_filter = Some(Box::new(move |_, to, message| match message {
+        PeerMessage::Repair { group: to_group, .. } if *to_group == group && to == NodeId(source) => {
+            hold.replace(Some(message.clone()));
+            true
+        }
+        PeerMessage::Raft { group: raft_group, .. } => *raft_group == group,
+        _ => false,
+    }));
+    reassign(&mut cluster, &[destination]);
+    cluster.advance(50);
+    let recovery = send_recovery(&mut cluster, controller, r#"{"accepts_loss": true}"#.to_owned());
+    cluster.advance(10);
+    cluster.drop_filter = None;
+    let has_left = |cluster: &Cluster| {
+        let configuration = cluster[source].shard.context.driver.configuration(group);
+        configuration.is_some_and(|one| !one.voters.contains(&peer_id(cluster, source, group)))
+    };
+    cluster.wait_until("the source has left the Raft group", has_left);
+    assert!(partition_view(&cluster).replicas.len() == 2, "the move is complete too early");
+    cluster[source].handle(crate::Event::Peer { from: NodeId(controller), message: held.take().unwrap() });
+    let reply = format!("{:?}", cluster.wait_for_reply(controller, recovery));
+    assert!(reply.contains(r#"b"[]""#), "{reply}");
 }
 
 #[test]
