@@ -98,10 +98,6 @@ impl ShardContext {
             || node == self.node && self.disk_space.is_low
     }
 
-    pub(super) fn nodes_with_disk_faults(&self) -> impl Iterator<Item = NodeId> {
-        self.snapshot.brokers.keys().copied().filter(|node| self.has_disk_fault(*node))
-    }
-
     /// Whether a node's disk has no fault, and the node has been connected for long enough to have reported one.
     pub(super) fn has_working_disk(&self, node: NodeId) -> bool {
         let is_recent = |at_ms: &u64| self.now.mono_ms < at_ms + REPORT_TTL_MS;

@@ -133,22 +133,22 @@ pub struct Controller {
     load: Option<Arc<Load>>,
     /// What new partitions should avoid.
     hints: Arc<crate::balancer::PlacementHints>,
-    /// The nodes that report a full or hung disk. Unlike the balancer's hints, this is known at once.
-    faulty_disks: std::collections::BTreeSet<NodeId>,
+    /// The nodes that report a full or hung disk, or a missing object store. Unlike the balancer's hints, this is known at once.
+    unfit_nodes: std::collections::BTreeSet<NodeId>,
 }
 
 impl Controller {
     /// Creates the controller for a leader that has applied all entries up to its own term.
     #[must_use]
     pub fn new(state: &MetadataState) -> Self {
-        let (hints, faulty_disks) = Default::default();
-        Self { speculative: state.clone(), in_flight: 0, load: None, hints, faulty_disks }
+        let (hints, unfit_nodes) = Default::default();
+        Self { speculative: state.clone(), in_flight: 0, load: None, hints, unfit_nodes }
     }
 
-    /// Sets the nodes that report a full or hung disk, which the next plans avoid. Internal.
+    /// Sets the nodes that report a full or hung disk, or a missing object store. The next plans avoid them. Internal.
     #[doc(hidden)]
-    pub fn set_faulty_disks(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
-        self.faulty_disks = nodes.into_iter().collect();
+    pub fn set_unfit_nodes(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.unfit_nodes = nodes.into_iter().collect();
     }
 
     /// Records that the oldest in-flight plan has been applied. `state` is the resulting state.

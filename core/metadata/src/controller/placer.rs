@@ -80,8 +80,8 @@ impl Controller {
             Arc::new(load)
         });
         let mut hints = self.hints.clone();
-        if !self.faulty_disks.is_empty() {
-            Arc::make_mut(&mut hints).full_nodes.extend(&self.faulty_disks);
+        if !self.unfit_nodes.is_empty() {
+            Arc::make_mut(&mut hints).full_nodes.extend(&self.unfit_nodes);
         }
         Draft { load: Arc::clone(load), state, hints }
     }

@@ -93,7 +93,7 @@ impl Controller {
     ) -> Plan<Vec<u8>> {
         let (before, dead_nodes) =
             (self.speculative.clone(), request.dead_nodes.iter().copied().map(NodeId).collect());
-        let full_nodes = &self.hints.full_nodes | &self.faulty_disks;
+        let full_nodes = &self.hints.full_nodes | &self.unfit_nodes;
         let mut substitutes = Substitutes::new(&before, live_nodes, full_nodes);
         let (mut state, mut commands, mut results, mut recovered_count) =
             (before.clone(), Vec::new(), Vec::new(), 0);
@@ -201,7 +201,7 @@ impl Controller {
     /// older controller has completed.
     pub fn plan_recovery_steps(&mut self, snapshot: &Snapshot) -> Plan<()> {
         let (mut state, mut commands) = (self.speculative.clone(), Vec::new());
-        let status = NodeStatus { fenced: &snapshot.fenced, faulty_disks: &self.faulty_disks };
+        let status = NodeStatus { fenced: &snapshot.fenced, unfit_nodes: &self.unfit_nodes };
         for (key, recovery) in self.speculative.recoveries() {
             let steps = match may_replace_survivors(&state, snapshot, key, &recovery) {
                 true => refill(&state, key, Recovery { survivors: Vec::new(), ..recovery }, Some(status)),
@@ -508,7 +508,7 @@ fn recovery_term(one: &Selected<'_>, evidence: &Evidence<'_>, snapshot: &Snapsho
 #[derive(Clone, Copy)]
 struct NodeStatus<'a> {
     fenced: &'a BTreeSet<NodeId>,
-    faulty_disks: &'a BTreeSet<NodeId>,
+    unfit_nodes: &'a BTreeSet<NodeId>,
 }
 
 fn next_steps(
@@ -554,12 +554,12 @@ fn nodes_to_refill(
     if recovery.nodes.iter().all(stays) {
         return Some(recovery.nodes.clone());
     }
-    let NodeStatus { fenced, faulty_disks } = status?;
+    let NodeStatus { fenced, unfit_nodes } = status?;
     let usable = brokers
         .keys()
         .filter(|node| stays(node) && (!fenced.contains(node) || recovery.nodes.contains(node)));
     let usable = usable.copied().collect();
-    Some(Substitutes::new(state, &usable, faulty_disks.clone()).replace_missing(&recovery.nodes, None))
+    Some(Substitutes::new(state, &usable, unfit_nodes.clone()).replace_missing(&recovery.nodes, None))
 }
 
 /// Returns whether an operator has assigned a partition to other nodes than its recovery would.

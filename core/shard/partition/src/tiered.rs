@@ -85,6 +85,13 @@ impl Partition {
         self.objects().is_some_and(|list| list.local_start() > self.log_start)
     }
 
+    /// Returns whether its leader needs the store, to upload records or to read them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uses_store(&self) -> bool {
+        self.config.tiering.is_enabled || self.depends_on_store() || self.is_being_restored()
+    }
+
     /// Returns whether some retained records may be in the store only, and disabling tiered storage may not delete them.
     #[doc(hidden)]
     pub fn must_keep_objects(&self) -> bool {

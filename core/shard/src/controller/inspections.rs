@@ -4,7 +4,7 @@
 //! Runs on shard 0 of the active controller. Invariants: the number of inspections is bounded, and so is the number of each
 //! one's messages in flight. An inspection ends when all replicas have responded, or when none has for a while. No read
 //! barrier completes during the inspection of a recovery that may give up a node, because the replicas learn the outcome from one.
-//! Reports are from different moments, so a partition whose members may be changing is recovered only after two equal rounds.
+//! Reports are from different moments, between which members can change, so a partition is recovered only after two equal rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,21 +87,16 @@ impl Inspection {
         self.nodes.iter().flatten().filter(|(_, process)| !process.is_live).map(|(node, _)| *node).collect()
     }
 
-    /// Returns the replicas that must describe themselves again: those of moving partitions in which none leads.
+    /// Returns the replicas that must describe themselves again: those of the partitions in which none leads.
     fn begin_second_round(&mut self) -> Vec<(RaftGroupId, NodeId)> {
         if self.first_reports.is_some() || !matches!(self.request.purpose, Purpose::Recovery(_)) {
             return Vec::new();
         }
-        let partitions = self.metadata.topics().values().flat_map(|topic| &topic.partitions);
-        let mut groups =
-            BTreeSet::from_iter(partitions.filter(|one| one.is_reassigning()).map(|one| one.group));
-        for ((group, _), status) in &self.reports {
-            if matches!(status, ReplicaStatus::Intact(report) if report.leads) {
-                groups.remove(group);
-            }
-        }
+        let leaders =
+            self.reports.iter().filter(|(_, one)| matches!(one, ReplicaStatus::Intact(one) if one.leads));
+        let led = BTreeSet::from_iter(leaders.map(|((group, _), _)| *group));
         let (repeated, others): (ReplicaReports, _) =
-            std::mem::take(&mut self.reports).into_iter().partition(|((group, _), _)| groups.contains(group));
+            std::mem::take(&mut self.reports).into_iter().partition(|((group, _), _)| !led.contains(group));
         self.reports = others;
         self.first_reports.insert(repeated).keys().copied().collect()
     }
@@ -401,7 +396,7 @@ impl ControllerHost {
                 reports.retain(|(group, _), _| !changed.contains(group));
                 let generation = History::next_generation(self.state.store_generation(), context.now.wall_ms);
                 let snapshot = self.builder.current();
-                controller.set_faulty_disks(context.nodes_with_disk_faults());
+                controller.set_unfit_nodes(context.unfit_nodes());
                 let plan =
                     controller.plan_recovery(&request, (&reports, &live_nodes), snapshot, (id, generation));
                 self.submit_plan(context, requester, plan.map(recovery_reply), timeout_ms);

@@ -61,7 +61,7 @@ impl ControllerHost {
     fn advance_recoveries(&mut self, context: &mut ShardContext) {
         let has_recoveries = self.builder.current().has_recoveries();
         let Some(controller) = self.controller.as_mut().filter(|_| has_recoveries) else { return };
-        controller.set_faulty_disks(context.nodes_with_disk_faults());
+        controller.set_unfit_nodes(context.unfit_nodes());
         let plan = controller.plan_recovery_steps(self.builder.current()).map(|()| ControllerReply::Done);
         if !plan.commands.is_empty() {
             self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);

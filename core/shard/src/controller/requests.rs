@@ -96,7 +96,7 @@ impl ControllerHost {
         };
         let support = [MIRRORS_FROM, REGISTRY_FROM].map(all_support);
         if let Some(controller) = &mut self.controller {
-            controller.set_faulty_disks(context.nodes_with_disk_faults());
+            controller.set_unfit_nodes(context.unfit_nodes());
         }
         let previous_controller = self.controller.clone();
         let Some(mut plan) = self.plan(request, id, now_ms, support) else { return };

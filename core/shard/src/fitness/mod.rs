@@ -11,9 +11,10 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use chronik_net_codec::peer_protocol::SELF_REPAIR_FROM;
-use chronik_wal::types::{NodeId, ShardId};
+use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
 
 use self::disk::{DiskMonitor, DiskSample};
 use self::status::NodeStatus;
@@ -21,6 +22,7 @@ pub(crate) use self::status::{Impairment, NodeHealth};
 use crate::Event;
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
+use crate::partition::Partition;
 use crate::step::PERIODIC_TASKS_EVERY_MS as CHECK_MS;
 
 /// Time without a message after which a node, or another shard of this node, counts as silent.
@@ -67,6 +69,26 @@ impl ClusterHealth {
 
     pub(crate) fn of(&self, node: NodeId) -> NodeHealth {
         self.nodes.get(&node).copied().unwrap_or_default()
+    }
+}
+
+impl ShardContext {
+    /// Returns whether a partition needs the object store, and a node does not find it.
+    pub(crate) fn lacks_store_for(&self, group: RaftGroupId, node: NodeId) -> bool {
+        self.health.of(node).lacks_store && self.partitions.get(&group).is_some_and(Partition::uses_store)
+    }
+
+    /// Returns whether this node can serve a partition's tiered records, and another `node` could not.
+    pub(crate) fn would_lose_store(&self, group: RaftGroupId, node: NodeId) -> bool {
+        self.lacks_store_for(group, node) && !self.health.of(self.node).lacks_store
+    }
+
+    /// Returns the nodes that should get no new replicas.
+    pub(crate) fn unfit_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let lacks_store = |node: NodeId| self.health.of(node).lacks_store;
+        let is_store_found = !self.nodes_up.iter().chain([&self.node]).all(|node| lacks_store(*node));
+        let brokers = self.snapshot.brokers.keys().copied();
+        brokers.filter(move |node| self.has_disk_fault(*node) || is_store_found && lacks_store(*node))
     }
 }
 
@@ -304,6 +326,13 @@ impl HealthMonitor {
             is_self_fenced: (is_isolated || impairment == Some(Impairment::DiskStalled))
                 && self.is_majority(|peer| !peer.health.has_overdue_io),
             is_starting: before.is_starting,
+            lacks_store: match context.limits.tiering {
+                Some(_) => context.remote.budgets.lacks_identity.load(Ordering::Relaxed),
+                None => {
+                    context.snapshot.tiering_level > 0
+                        && context.snapshot.topic_needing_object_store().is_some()
+                }
+            },
         };
     }
 

@@ -51,6 +51,8 @@ pub(crate) struct NodeHealth {
     pub(crate) is_self_fenced: bool,
     /// Whether the node has not registered since it started, and therefore accepts no clients.
     pub(crate) is_starting: bool,
+    /// Whether the node has no object store or a wrong one, and therefore cannot serve tiered records.
+    pub(crate) lacks_store: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,12 +66,19 @@ pub(super) struct NodeStatus {
 
 impl NodeStatus {
     pub(super) fn encode(&self) -> Bytes {
-        let NodeHealth { impairment, has_overdue_io, is_recovering, is_self_fenced, is_starting } =
-            self.health;
+        let NodeHealth {
+            impairment,
+            has_overdue_io,
+            is_recovering,
+            is_self_fenced,
+            is_starting,
+            lacks_store,
+        } = self.health;
         let flags = u8::from(has_overdue_io)
             | u8::from(is_recovering) << 1
             | u8::from(is_self_fenced) << 2
-            | u8::from(is_starting) << 3;
+            | u8::from(is_starting) << 3
+            | u8::from(lacks_store) << 4;
         let mut body = vec![impairment.map_or(0, |impairment| impairment as u8), flags];
         body.put_u64_le(self.latency_ms);
         self.connected.iter().for_each(|node| body.put_i32_le(node.0));
@@ -85,6 +94,7 @@ impl NodeStatus {
             is_recovering: flags & 2 != 0,
             is_self_fenced: flags & 4 != 0,
             is_starting: flags & 8 != 0,
+            lacks_store: flags & 16 != 0,
         };
         let connected =
             body.chunks_exact(4).take(CONNECTED_MAX).map(|mut id| NodeId(id.get_i32_le())).collect();

@@ -1,5 +1,6 @@
 //! Returns leadership to preferred replicas, and gives it up while this node is impaired or accepts no clients
-//! (`fitness/`), or while this shard has no memory for records. Each shard does so for the partitions that it leads.
+//! (`fitness/`), while this shard has no memory for records, or while this node lacks a partition's object store. Each shard
+//! does so for the partitions that it leads.
 //!
 //! A check runs every `leader.imbalance.check.interval.seconds`. It examines only the partitions whose
 //! preferred replica is on another node, so it costs nothing in a balanced cluster. Many transfers run
@@ -124,6 +125,10 @@ impl Replication {
                 non_preferred.contains_key(group) || now_ms < last.at_ms + FLAP_WINDOW_MS
             });
         }
+        if context.health.of(context.node).lacks_store && balance.to_check.is_empty() {
+            let groups = context.partitions.keys().rev().copied();
+            balance.to_check = groups.filter(|group| context.lacks_store_for(*group, context.node)).collect();
+        }
         let is_transferring = |group: &RaftGroupId| {
             matches!(context.driver.check_proposable(*group, 0), Err(ProposeError::Transferring))
         };
@@ -135,6 +140,9 @@ impl Replication {
             match impairment {
                 Some(impairment) => self.transfer_from_impaired(context, group, impairment),
                 None if is_unavailable => self.transfer_from_unavailable(context, group),
+                None if context.lacks_store_for(group, context.node) => {
+                    self.transfer_to_store(context, group)
+                }
                 None => self.transfer_to_preferred(context, group),
             }
         }
@@ -180,7 +188,8 @@ impl Replication {
         let first = self.balance.impairment_transfers % voters.len().max(1);
         voters.rotate_left(first);
         let best = voters.iter().min_by_key(|member| {
-            (health_of(member.peer).map(|health| health.impairment), std::cmp::Reverse(member.matched))
+            let drawbacks = health_of(member.peer).map(|health| (health.impairment, health.lacks_store));
+            (drawbacks, std::cmp::Reverse(member.matched))
         });
         if best.is_some_and(|member| context.driver.transfer_leader(group, member.peer)) {
             self.balance.in_progress.insert(group);
@@ -215,6 +224,29 @@ impl Replication {
         }
     }
 
+    /// Transfers leadership to a replica that stays, and whose node finds the object store.
+    fn transfer_to_store(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let leader = context.leader_partition(group);
+        if !leader.is_ok_and(|(partition, _)| partition.keeps_leadership_until_ms <= context.now.mono_ms) {
+            return;
+        }
+        self.refresh_isr(context, group);
+        let target = context.partition_view(group).map(|view| view.target()).unwrap_or_default();
+        let transferee = self.eligible_transferees(context, group).into_iter().find(|(node, peer)| {
+            // A node checks its store only once it has registered.
+            let is_checked = |since_ms: &u64| context.now.mono_ms >= since_ms + LEADER_TENURE_MIN_MS;
+            let health = context.health.of(*node);
+            !health.lacks_store
+                && !health.is_starting
+                && self.balance.up_since_ms.get(node).is_some_and(is_checked)
+                && target.iter().any(|replica| replica.peer == *peer)
+                && can_take_over(context, group, *peer)
+        });
+        if transferee.is_some_and(|(_, peer)| context.driver.transfer_leader(group, peer)) {
+            self.balance.in_progress.insert(group);
+        }
+    }
+
     fn transfer_to_preferred(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let now_ms = context.now.mono_ms;
         let Some(node) = self.remote_preferred_node(context, group) else {
@@ -230,7 +262,8 @@ impl Replication {
         let flap_count = last.map_or(0, |last| (last.flap_count + 1).min(BACKOFF_EXPONENT_MAX));
         let from_ms = since_ms.max(up_since_ms).max(last.map_or(0, |last| last.at_ms));
         if now_ms < from_ms + (LEADER_TENURE_MIN_MS << flap_count)
-            || context.health.of(node) != NodeHealth::default()
+            || (NodeHealth { lacks_store: false, ..context.health.of(node) }) != NodeHealth::default()
+            || context.would_lose_store(group, node)
             || now_ms < context.partitions[&group].keeps_leadership_until_ms
         {
             return;

@@ -124,6 +124,9 @@ impl Replication {
         if node == context.node {
             return Err(ErrorCode::ElectionNotNeeded);
         }
+        if context.would_lose_store(group, node) {
+            return Err(ErrorCode::PreferredLeaderNotAvailable);
+        }
         self.refresh_isr(context, group);
         let transferee =
             self.eligible_transferees(context, group).into_iter().find(|(transferee, _)| *transferee == node);
@@ -169,7 +172,8 @@ impl Replication {
             .filter_map(|member| {
                 let index = partition.members.iter().position(|assigned| assigned.peer == member.peer)?;
                 let node = partition.members[index].node;
-                let rank = (context.health.of(node).is_starting, std::cmp::Reverse(member.matched));
+                let drawbacks = (context.health.of(node).is_starting, context.lacks_store_for(group, node));
+                let rank = (drawbacks, std::cmp::Reverse(member.matched));
                 is_eligible(node).then_some((rank, index, node, member.peer))
             })
             .collect();

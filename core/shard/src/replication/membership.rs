@@ -339,6 +339,12 @@ impl Replication {
             }
             _ => (false, false),
         };
+        // Consumers would be left without the tiered records.
+        if (removes_voter && !is_replaced || matches!(step, Step::Change(MemberChange::Promote(_))))
+            && target.iter().all(|replica| context.would_lose_store(group, replica.node))
+        {
+            return;
+        }
         // A learner of the only voter may have the only intact copy of a segment.
         let removes_second_copy = configuration.voters.len() == 1
             && matches!(step, Step::Change(MemberChange::Remove(learner))

@@ -134,27 +134,19 @@ fn a_partition_whose_move_completes_during_an_inspection_is_not_recovered() {
 }
 
 #[test]
-fn a_partition_that_is_created_during_an_inspection_is_not_recovered() {
+fn a_partition_that_has_yet_to_be_created_is_not_recovered() {
     let mut cluster = Cluster::new();
     let controller = cluster.wait_for_leader(RaftGroupId::METADATA);
-    let slow_group = cluster.create_topic("slow", 1, &[]);
     cluster.advance(5_000);
-    for round in 0..3 {
-        // One follower learns of the topic only after it has described its replica.
-        let late = NodeId(cluster.other_running_nodes(controller)[round % 2]);
-        cluster.drop_filter = Some(Box::new(move |_, to, message| match message {
-            PeerMessage::Repair { group, .. } => *group == slow_group,
-            PeerMessage::Raft { group, .. } => *group == RaftGroupId::METADATA && to == late,
-            _ => false,
-        }));
-        let name = format!("new-{round}");
-        cluster.call(controller, create_topic_request_with_replicas(&name, 3, 1, &[]));
-        let recovery = send_recovery(&mut cluster, controller, r#"{"accepts_loss": true}"#.to_owned());
-        cluster.advance(10);
-        cluster.drop_filter = None;
-        let reply = format!("{:?}", cluster.wait_for_reply(controller, recovery));
-        assert!(reply.contains(&name) && !reply.contains("restart_empty"), "{reply}");
-    }
+    // One follower learns of the topic only after it has described its replica.
+    let late = NodeId(cluster.other_running_nodes(controller)[0]);
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
+        to == late && matches!(message, PeerMessage::Raft { group: RaftGroupId::METADATA, .. })
+    }));
+    cluster.call(controller, create_topic_request_with_replicas(TOPIC, 3, 1, &[]));
+    let recovery = send_recovery(&mut cluster, controller, r#"{"accepts_loss": true}"#.to_owned());
+    let reply = format!("{:?}", cluster.wait_for_reply(controller, recovery));
+    assert!(reply.contains("blocked") && !reply.contains("restart_empty"), "{reply}");
 }
 
 /// The destination describes itself before the move, and the source after it, while the controller has yet to learn of that.

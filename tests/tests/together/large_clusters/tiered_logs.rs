@@ -321,7 +321,7 @@ fn segments_stay_until_another_node_finds_their_objects() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn a_drain_gives_no_partition_to_a_node_without_the_clusters_store() {
+fn no_tiered_partition_comes_to_depend_on_a_node_without_the_clusters_store() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("wrong-bucket");
     let store =
@@ -340,6 +340,30 @@ fn a_drain_gives_no_partition_to_a_node_without_the_clusters_store() {
     wait_for_problem(&mut cluster, "identity object is not in the store");
     cluster.run_command("cluster drain 1");
     assert!((0..4).all(|partition| cluster.replicas("t", partition) != [5]));
+    cluster.create_on_nodes("led", &[&[5, 2, 3]], &[("remote.storage.enable", "true")]);
+    cluster.create_on_nodes("plain", &[&[5, 2, 3]], &[]);
+    cluster.create_on_nodes("recovered", &[&[4], &[4], &[4]], &[]);
+    cluster.wait("node 5 leads no tiered partition", FORMATION_TIMEOUT, |cluster| {
+        let leads = |topic| cluster.agreed_leaders(topic).map(|leaders| leaders[&0] == 5);
+        (leads("led"), leads("plain")) == (Some(false), Some(true))
+    });
+    assert_eq!(cluster.try_command("cluster move-leader led 0 5 --timeout 2").0, Some(1));
+    // A move that names the node waits for its store.
+    cluster.create_on_nodes("moved", &[&[2]], &[("remote.storage.enable", "true")]);
+    cluster.reassign("moved", &[5]);
+    cluster.kill(4);
+    cluster.wait("the partitions are recovered", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster recover-partitions --dead-nodes 4 --topic recovered --accept-loss").0
+            == Some(0)
+    });
+    assert!((0..3).all(|partition| cluster.replicas("recovered", partition) != [5]));
+    assert_eq!(
+        (cluster.replicas("moved", 0), cluster.connect(2).produce("moved", 0, batch(&["x"])).unwrap().error),
+        (vec![2, 5], ErrorCode::None)
+    );
+    let _ = fs::remove_dir_all(directory.path().join("unmounted"));
+    std::os::unix::fs::symlink(directory.path().join("bucket"), directory.path().join("unmounted")).unwrap();
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| cluster.replicas("moved", 0) == [5]);
 }
 
 #[test]
