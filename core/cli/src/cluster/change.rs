@@ -382,10 +382,13 @@ impl ClusterAdmin {
         if offline_count > 0 {
             print_warning(&format!("{offline_count} partition(s) have no leader; `cluster health` says why"));
         }
+        // Such a node would refuse the leadership, or give it back.
+        let unfit = unfit_nodes(&view, None, self.client.access());
         let has_non_preferred_leader = |partition: &&Partition| {
             let first = partition.replicas.first().copied();
             let is_up = first.and_then(|node| view.nodes.get(&node)).is_some_and(|node| node.is_up);
-            partition.leader.is_some() && partition.leader != first && is_up
+            let is_fit = unfit.iter().all(|(node, _)| Some(*node) != first);
+            partition.leader.is_some() && partition.leader != first && is_up && is_fit
         };
         let elections: Vec<Move> = view
             .partitions

@@ -86,9 +86,12 @@ impl ShardContext {
     /// Returns the nodes that should get no new replicas.
     pub(crate) fn unfit_nodes(&self) -> impl Iterator<Item = NodeId> {
         let lacks_store = |node: NodeId| self.health.of(node).lacks_store;
-        let is_store_found = !self.nodes_up.iter().chain([&self.node]).all(|node| lacks_store(*node));
+        let nodes = || self.nodes_up.iter().copied().chain([self.node]);
+        let prefers_store = nodes().any(lacks_store)
+            && !nodes().all(lacks_store)
+            && self.snapshot.topic_needing_object_store().is_some();
         let brokers = self.snapshot.brokers.keys().copied();
-        brokers.filter(move |node| self.has_disk_fault(*node) || is_store_found && lacks_store(*node))
+        brokers.filter(move |node| self.has_disk_fault(*node) || prefers_store && lacks_store(*node))
     }
 }
 

@@ -213,6 +213,8 @@ impl Replication {
             (context.driver.commit(group).unwrap_or_default(), context.driver.progress(group));
         let candidates = self.eligible_transferees(context, group).into_iter().filter(|(node, peer)| {
             !context.health.of(*node).is_starting
+                // That node would give the leadership back, unless this one accepts no clients.
+                && (!context.would_lose_store(group, *node) || context.health.of(context.node).is_starting)
                 && members.iter().any(|member| member.peer == *peer && member.matched >= commit)
         });
         let assigned = &context.partitions[&group].members;
@@ -242,8 +244,12 @@ impl Replication {
                 && target.iter().any(|replica| replica.peer == *peer)
                 && can_take_over(context, group, *peer)
         });
-        if transferee.is_some_and(|(_, peer)| context.driver.transfer_leader(group, peer)) {
-            self.balance.in_progress.insert(group);
+        match transferee {
+            Some((_, peer)) if context.driver.transfer_leader(group, peer) => {
+                self.balance.in_progress.insert(group);
+            }
+            Some(_) => {}
+            None => self.transfer_to_preferred(context, group),
         }
     }
 

@@ -348,6 +348,7 @@ fn no_tiered_partition_comes_to_depend_on_a_node_without_the_clusters_store() {
         (leads("led"), leads("plain")) == (Some(false), Some(true))
     });
     assert_eq!(cluster.try_command("cluster move-leader led 0 5 --timeout 2").0, Some(1));
+    cluster.run_command("cluster rebalance");
     // A move that names the node waits for its store.
     cluster.create_on_nodes("moved", &[&[2]], &[("remote.storage.enable", "true")]);
     cluster.reassign("moved", &[5]);

@@ -198,7 +198,9 @@ impl Storage {
         let groups = self.repairs.segments.keys().map(|key| key.0).chain(context.lost_files.keys().copied());
         for group in groups.collect::<BTreeSet<_>>() {
             let preferred = context.partition_view(group).and_then(|view| Some(view.target().first()?.node));
-            if let Some(leader) = context.leader_hint(group).filter(|_| preferred == Some(context.node)) {
+            if let Some(leader) = context.leader_hint(group)
+                && (preferred == Some(context.node) || context.would_lose_store(group, leader.node))
+            {
                 context.report_corrupt(leader.node, group);
             }
         }
