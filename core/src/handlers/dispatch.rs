@@ -294,7 +294,10 @@ fn start_slow_path(
     let (request, rejected) = match authorization_result {
         AuthorizationResult::Allowed(request) => (request, None),
         AuthorizationResult::PartlyAllowed(request, rejected) => (request, Some(rejected)),
-        AuthorizationResult::Denied(Some(response)) => return respond_now(&header, response),
+        AuthorizationResult::Denied(Some(mut response)) => {
+            meter.set_throttle(&mut response);
+            return respond_now(&header, response);
+        }
         AuthorizationResult::Denied(None) => return Box::pin(std::future::ready(Outcome::Close)),
     };
     let change =

@@ -90,6 +90,7 @@ impl Service for BrokerService {
             let responder = slot.responder();
             Box::new(move |outcome| responder.complete(outcome.into()))
         };
+        slot.count_response_in(super::wide_requests::response_counter(&frame));
         if dispatch::waits_for_other_members(&frame) {
             slot.release_budget();
         }

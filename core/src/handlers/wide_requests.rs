@@ -1,13 +1,16 @@
 //! The node's memory budget for *wide* requests, which name very many partitions, topics or groups. Once decoded, such a
 //! request needs up to a hundred times its size on the wire, which is all that a shard's budget for requests counts.
 //!
-//! Shared by all shards. Other requests never touch it.
+//! Shared by all shards. Other requests touch it only while a large response without records is being sent.
 //!
 //! Invariant: a wide request starts only while its budget is not exhausted, so each is exceeded by one request at most.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use chronik_net::codec::{ApiKey, request_elements};
+use chronik_net::connection::ListingBytes;
+use chronik_net::rt::executor::sleep;
 
 /// Number of array elements from which a request is wide. For DescribeConfigs, it is as many as need the same memory.
 const ELEMENTS_MIN: usize = 512;
@@ -28,6 +31,20 @@ const SCARCE_WAIT_MS_MAX: i32 = 500;
 static FETCH_BYTES: AtomicUsize = AtomicUsize::new(0);
 static LISTING_BYTES: AtomicUsize = AtomicUsize::new(0);
 static OTHER_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// Unsent Metadata responses count apart from listings, so that a slow tool delays no consumer with a pattern.
+static METADATA_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Interval at which Metadata for all topics checks its budget, which other shards free without a notification.
+const METADATA_RETRY: Duration = Duration::from_millis(20);
+
+/// Returns the budget that has the response to `frame` until that is sent, if it is large.
+pub(super) fn response_counter(frame: &[u8]) -> Option<ListingBytes> {
+    match ApiKey::from_key(i16::from_be_bytes(*frame.first_chunk()?))? {
+        ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::Produce => None,
+        ApiKey::Metadata => Some(&METADATA_BYTES),
+        _ => Some(&LISTING_BYTES),
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WideRequestBudget {
@@ -68,6 +85,13 @@ impl WideRequestBudget {
             return Ok(None);
         }
         self.charge(used_bytes, elements * element_bytes).map(Some)
+    }
+
+    /// Waits until unsent Metadata responses leave memory for another one with all topics.
+    pub(super) async fn wait_for_metadata_memory(self) {
+        while METADATA_BYTES.load(Ordering::Relaxed) >= self.limit_bytes {
+            sleep(METADATA_RETRY).await;
+        }
     }
 
     fn charge(

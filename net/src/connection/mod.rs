@@ -55,7 +55,7 @@ mod window;
 mod writer;
 
 pub use moving::{MovedConnection, ShardChannels};
-pub use responses::ResponseBudget;
+pub use responses::{ListingBytes, ResponseBudget};
 pub use send_limit::prioritize_writes;
 pub use set::{ConnectionStats, Connections};
 pub use shared::{Responder, Slot};

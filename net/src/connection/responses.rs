@@ -5,11 +5,35 @@
 //! it builds a response, the service asks the budget how large the response may be. When the budget runs low,
 //! connections whose clients do not read are closed.
 //!
-//! Invariant: the total stays below one and a half times the limit plus one response, provided that no
+//! A large response without records cannot be shortened. It counts against a [`ListingBytes`] of the node, by which the
+//! service admits such requests, and leaves the shard's allowance for records as it is.
+//!
+//! Invariant: the rest stays below one and a half times the limit plus one response, provided that no
 //! response exceeds [`ResponseBudget::next_response_bytes_max`] by more than one record batch.
 
 use std::cell::Cell;
 use std::os::fd::{AsFd, AsRawFd};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Counts a kind of large unsent responses on all shards. Internal.
+#[doc(hidden)]
+pub type ListingBytes = &'static AtomicUsize;
+
+/// Number of a connection's unsent bytes from which they count as a listing, so that small responses share no counter.
+const LISTING_BYTES_MIN: usize = 64 << 10;
+
+/// What one connection has charged.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Charge {
+    pub(super) bytes: usize,
+    pub(super) listing: Option<ListingBytes>,
+}
+
+impl Charge {
+    fn as_listing(self) -> Option<(ListingBytes, usize)> {
+        self.listing.filter(|_| self.bytes >= LISTING_BYTES_MIN).map(|counter| (counter, self.bytes))
+    }
+}
 
 /// Minimum allowance per response. It also applies once the limit is reached, so that clients that do read
 /// their responses still make progress.
@@ -27,20 +51,22 @@ const UNCAPPED_SOCKET_BUDGET_BYTES_MIN: usize = 128 << 20;
 pub struct ResponseBudget {
     limit_bytes: usize,
     used_bytes: Cell<usize>,
+    /// The part of `used_bytes` that is in listings.
+    listing_bytes: Cell<usize>,
 }
 
 impl ResponseBudget {
     /// Creates a budget of `limit_bytes`.
     #[must_use]
     pub fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes, used_bytes: Cell::new(0) }
+        Self { limit_bytes, used_bytes: Cell::new(0), listing_bytes: Cell::new(0) }
     }
 
     /// Returns how many bytes of records the next response may contain. If the result is 0, the response must
     /// contain no records.
     #[must_use]
     pub fn next_response_bytes_max(&self) -> usize {
-        match self.used_bytes.get() {
+        match self.used_bytes.get() - self.listing_bytes.get() {
             used if used / 3 >= self.limit_bytes / 2 => 0,
             used => (self.limit_bytes.saturating_sub(used) / 2).max(RESPONSE_LIMIT_BYTES_MIN),
         }
@@ -74,9 +100,18 @@ impl ResponseBudget {
         }
     }
 
-    /// Records that a connection's unsent responses changed from `old_bytes` to `new_bytes` bytes.
-    pub(super) fn resize(&self, old_bytes: usize, new_bytes: usize) {
-        self.used_bytes.set(self.used_bytes.get() - old_bytes + new_bytes);
+    /// Records that a connection's unsent responses have changed.
+    pub(super) fn replace(&self, old: Charge, new: Charge) {
+        self.used_bytes.set(self.used_bytes.get() - old.bytes + new.bytes);
+        // ORDER: relaxed is sufficient, because the counters guard no data. Adding first admits no request in between.
+        if let Some((counter, bytes)) = new.as_listing() {
+            counter.fetch_add(bytes, Ordering::Relaxed);
+            self.listing_bytes.set(self.listing_bytes.get() + bytes);
+        }
+        if let Some((counter, bytes)) = old.as_listing() {
+            counter.fetch_sub(bytes, Ordering::Relaxed);
+            self.listing_bytes.set(self.listing_bytes.get() - bytes);
+        }
     }
 
     /// Returns how long a client may leave a response unread while `used_bytes` are in use, or `None` for no
@@ -96,17 +131,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_listing_counts_for_the_node_and_leaves_the_allowance_for_records() {
+        static NODE_BYTES: AtomicUsize = AtomicUsize::new(0);
+        let (budget, mut charged) = (ResponseBudget::new(1 << 20), Charge::default());
+        for (bytes, listed_bytes) in [(8 << 20, 8 << 20), (2 << 20, 2 << 20), (100, 0), (0, 0)] {
+            let charge = Charge { bytes, listing: Some(&NODE_BYTES) };
+            budget.replace(std::mem::replace(&mut charged, charge), charge);
+            assert_eq!((budget.used_bytes(), NODE_BYTES.load(Ordering::Relaxed)), (bytes, listed_bytes));
+            assert_eq!(budget.next_response_bytes_max(), ((1 << 20) - (bytes - listed_bytes)) / 2);
+        }
+    }
+
+    #[test]
     fn responses_that_are_never_read_stay_within_one_and_a_half_limits() {
+        let records = |bytes| Charge { bytes, listing: None };
         let budget = ResponseBudget::new(8 << 20);
         assert_eq!((budget.next_response_bytes_max(), budget.unread_timeout_ms(0)), (4 << 20, None));
-        (0..10_000).for_each(|_| budget.resize(0, budget.next_response_bytes_max()));
+        (0..10_000).for_each(|_| budget.replace(records(0), records(budget.next_response_bytes_max())));
         let used = budget.used_bytes();
         assert!((12 << 20..(12 << 20) + RESPONSE_LIMIT_BYTES_MIN).contains(&used), "{used}");
         assert_eq!(
             (budget.next_response_bytes_max(), budget.unread_timeout_ms(used)),
             (0, Some(UNREAD_TIMEOUTS_MS.1))
         );
-        budget.resize(used, 7 << 20);
+        budget.replace(records(used), records(7 << 20));
         assert_eq!(
             (budget.next_response_bytes_max(), budget.unread_timeout_ms(7 << 20)),
             (512 << 10, Some(UNREAD_TIMEOUTS_MS.0))

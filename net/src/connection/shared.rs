@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use super::budget::RequestBudget;
 use super::pipeline::{Pipeline, Response};
+use super::responses::{Charge, ListingBytes};
 use super::window::RequestWindow;
 use super::{CloseReason, ConnectionConfig, ConnectionInfo, Outcome, ResponseBudget};
 use crate::rt::event::Event;
@@ -30,8 +31,8 @@ pub(super) struct Shared {
     pub(super) config: ConnectionConfig,
     pub(super) request_budget: Rc<RequestBudget>,
     response_budget: Rc<ResponseBudget>,
-    /// Number of bytes that this connection has charged to `response_budget`.
-    unsent_bytes: Cell<usize>,
+    /// What this connection has charged to `response_budget`.
+    unsent: Cell<Charge>,
     pub(super) pipeline: RefCell<Pipeline>,
     window: RefCell<RequestWindow>,
     pub(super) out_queue: RefCell<OutQueue>,
@@ -72,7 +73,7 @@ impl Shared {
             config,
             request_budget,
             response_budget,
-            unsent_bytes: Cell::new(0),
+            unsent: Cell::default(),
             pipeline: RefCell::default(),
             window: RefCell::new(window),
             out_queue,
@@ -193,12 +194,16 @@ impl Shared {
     /// Brings the shard's count of unsent responses up to date.
     pub(super) fn update_response_budget(&self) {
         let bytes = self.pipeline.borrow().response_bytes() + self.out_queue.borrow().len_bytes();
-        self.response_budget.resize(self.unsent_bytes.replace(bytes), bytes);
+        self.charge_unsent(Charge { bytes, ..self.unsent.get() });
+    }
+
+    fn charge_unsent(&self, charge: Charge) {
+        self.response_budget.replace(self.unsent.replace(charge), charge);
     }
 
     /// Returns the bytes of this connection's unsent responses.
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.unsent_bytes.get()
+        self.unsent.get().bytes
     }
 
     /// Abandons all in-flight requests. They may still complete, with no effect.
@@ -268,6 +273,12 @@ impl Slot {
     pub fn release_budget(&self) {
         let bytes = self.shared.pipeline.borrow_mut().take_request_bytes(self.sequence);
         self.shared.request_budget.release_request(bytes);
+    }
+
+    /// Sets the counter for the connection's unsent responses if they are large, until its next request. Internal.
+    #[doc(hidden)]
+    pub fn count_response_in(&self, listing: Option<ListingBytes>) {
+        self.shared.charge_unsent(Charge { listing, ..self.shared.unsent.get() });
     }
 
     /// Starts no further request of this connection for `mute_ms` milliseconds.

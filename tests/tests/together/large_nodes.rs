@@ -28,6 +28,19 @@ fn produce_together(connection: &mut Connection, partition: i32, batches: [(&str
     connection.receive().unwrap();
 }
 
+/// Returns the frame of a request whose version is not flexible.
+fn request_frame(api: ApiKey, version: i16, body: &[u8]) -> Vec<u8> {
+    let header = [&api.key().to_be_bytes()[..], &version.to_be_bytes(), b"\0\0\0\x01\xff\xff"].concat();
+    [&((header.len() + body.len()) as u32).to_be_bytes()[..], &header, body].concat()
+}
+
+/// Returns the body of a DescribeConfigs request of version 1, whose response has almost 8 MiB.
+fn configs_of_many_groups() -> Vec<u8> {
+    let groups =
+        (0..5_000).flat_map(|number| [format!("\x20\0\x06{number:06}").as_bytes(), &[0xff; 4]].concat());
+    [5_000_i32.to_be_bytes().to_vec(), groups.collect(), vec![1]].concat()
+}
+
 #[test]
 fn groups_that_fill_several_pages_are_listed_in_order_and_filtered() {
     use chronik_net::codec::messages::{ListGroupsRequest, ListGroupsResponse};
@@ -152,11 +165,8 @@ fn requests_with_very_many_elements_stay_within_the_memory() {
     let fetch_limits = [[-1, 60_000, i32::MAX, 1 << 20].map(i32::to_be_bytes).concat(), vec![0]].concat();
     let fetched = of_topic(each(|number| [number, 0, 0, 1_000].map(i32::to_be_bytes).concat()));
     let produced = of_topic(each(|number| [number, -1].map(i32::to_be_bytes).concat()));
-    let groups =
-        (0..5_000).flat_map(|number| [format!("\x20\0\x06{number:06}").as_bytes(), &[0xff; 4]].concat());
-    let described = [5_000_i32.to_be_bytes().to_vec(), groups.collect(), vec![1]].concat();
     for (api, version, body) in [
-        (ApiKey::DescribeConfigs, 1, described),
+        (ApiKey::DescribeConfigs, 1, configs_of_many_groups()),
         (ApiKey::Fetch, 4, [fetch_limits, fetched].concat()),
         (ApiKey::Produce, 3, [b"\xff\xff\0\x01\0\0\x10\0", &produced[..]].concat()),
         (ApiKey::Metadata, 4, [&names[..], &[0]].concat()),
@@ -166,9 +176,7 @@ fn requests_with_very_many_elements_stay_within_the_memory() {
             Broker::start_with("wide-requests", Options::default().shards(8).argument("--memory=256MiB"));
         create(&mut broker.connect(), "t", 1, &[]);
         let process_id = broker.process().id();
-        let header =
-            [&api.key().to_be_bytes()[..], &i16::to_be_bytes(version), b"\0\0\0\x01\xff\xff"].concat();
-        let frame = [&((header.len() + body.len()) as u32).to_be_bytes()[..], &header, &body].concat();
+        let frame = request_frame(api, version, &body);
         std::thread::scope(|scope| {
             for _ in 0..16 {
                 // The last request waits for all the others.
@@ -184,6 +192,29 @@ fn requests_with_very_many_elements_stay_within_the_memory() {
             }
         });
     }
+}
+
+#[test]
+fn listings_that_are_read_slowly_stay_within_the_memory_and_stop_no_consumer() {
+    let _machine = lock::machine_shared();
+    let mut broker =
+        Broker::start_with("slow-listings", Options::default().shards(1).argument("--memory=128MiB"));
+    let (mut consumer, process_id) = (broker.connect(), broker.process().id());
+    create(&mut consumer, "t", 1, &[]);
+    consumer.produce("t", 0, batch(&["record"])).unwrap();
+    let frame = request_frame(ApiKey::DescribeConfigs, 1, &configs_of_many_groups());
+    let mut tools = Vec::from_iter((0..40).map(|_| broker.connect()));
+    tools.iter_mut().for_each(|tool| tool.send_raw(&frame).unwrap());
+    for _ in 0..20 {
+        std::thread::sleep(Duration::from_millis(200));
+        assert!(!consumer.fetch("t", 0, 0, 0).unwrap().records.is_empty());
+        let heap_mib = status_kib(process_id, "RssAnon") / 1024;
+        assert!(heap_mib <= 128, "the heap has {heap_mib} MiB");
+    }
+    drop(tools);
+    let mut tool = Connection::try_open_with_timeout(&broker.address(), Duration::from_secs(120)).unwrap();
+    tool.send_raw(&frame).unwrap();
+    assert!(tool.receive().unwrap().len() > 7 << 20);
 }
 
 #[test]
@@ -225,10 +256,7 @@ fn repeated_partitions_and_long_names_are_not_multiplied() {
         ),
         (ApiKey::ListOffsets, 1, [&[0xff; 4][..], &of_t(&[0; 12])].concat(), 1 << 20),
     ] {
-        let header =
-            [&api.key().to_be_bytes()[..], &i16::to_be_bytes(version), b"\0\0\0\x01\xff\xff"].concat();
-        let frame = [&((header.len() + body.len()) as u32).to_be_bytes()[..], &header, &body].concat();
-        connection.send_raw(&frame).unwrap();
+        connection.send_raw(&request_frame(api, version, &body)).unwrap();
         let response_bytes = connection.receive().unwrap().len();
         assert!(response_bytes <= response_bytes_max, "{api:?}: the response has {response_bytes} bytes");
         let peak_mib = status_kib(broker.process().id(), "VmHWM") / 1024;

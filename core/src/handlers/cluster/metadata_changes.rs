@@ -387,6 +387,9 @@ async fn respond_with_metadata(
     if let Some(previous_end) = end.and_then(|end| context.last_full_metadata.replace(Some(end))) {
         previous_end.await;
     }
+    if matches!(query.topics, TopicSelection::All) {
+        context.wide_requests.wait_for_metadata_memory().await;
+    }
     let mut response = metadata(&context.router.snapshot(), &query);
     if !response.to_create.is_empty() {
         let names = std::mem::take(&mut response.to_create);
