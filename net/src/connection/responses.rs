@@ -30,6 +30,17 @@ pub(super) struct Charge {
 }
 
 impl Charge {
+    /// Returns the charge once the next request has started. Unsent records never become a listing.
+    pub(super) fn followed_by(self, listing: Option<ListingBytes>) -> Self {
+        let has_records = self.listing.is_none() && self.bytes >= LISTING_BYTES_MIN;
+        Self { listing: listing.filter(|_| !has_records), ..self }
+    }
+
+    /// Returns how long a listing may stay unread, whatever its shard has left.
+    pub(super) fn unread_timeout_ms(self) -> Option<u64> {
+        self.as_listing().map(|_| UNREAD_TIMEOUTS_MS.0)
+    }
+
     fn as_listing(self) -> Option<(ListingBytes, usize)> {
         self.listing.filter(|_| self.bytes >= LISTING_BYTES_MIN).map(|counter| (counter, self.bytes))
     }
@@ -100,6 +111,10 @@ impl ResponseBudget {
         }
     }
 
+    pub(super) fn has_listings(&self) -> bool {
+        self.listing_bytes.get() > 0
+    }
+
     /// Records that a connection's unsent responses have changed.
     pub(super) fn replace(&self, old: Charge, new: Charge) {
         self.used_bytes.set(self.used_bytes.get() - old.bytes + new.bytes);
@@ -139,6 +154,9 @@ mod tests {
             budget.replace(std::mem::replace(&mut charged, charge), charge);
             assert_eq!((budget.used_bytes(), NODE_BYTES.load(Ordering::Relaxed)), (bytes, listed_bytes));
             assert_eq!(budget.next_response_bytes_max(), ((1 << 20) - (bytes - listed_bytes)) / 2);
+            assert_eq!(charge.unread_timeout_ms().is_some(), listed_bytes > 0);
+            let after_fetch = Charge { bytes, listing: None }.followed_by(charge.listing);
+            assert_eq!(after_fetch.listing.is_some(), listed_bytes == 0);
         }
     }
 

@@ -293,24 +293,26 @@ impl<S: Service> Connections<S> {
     }
 
     /// While the response budget is nearly exhausted, closes connections that leave responses unread,
-    /// starting with the connection that has the most unsent bytes.
+    /// starting with the connection that has the most unsent bytes. An unread listing may delay requests on any shard.
     fn close_slow_readers(&self, now_ms: u64) {
         let mut used_bytes = self.response_budget.used_bytes();
-        if self.response_budget.unread_timeout_ms(used_bytes).is_none() {
+        if self.response_budget.unread_timeout_ms(used_bytes).is_none()
+            && !self.response_budget.has_listings()
+        {
             return;
         }
         let is_blocked = |shared: &&Rc<Shared>| !shared.out_queue.borrow().is_empty();
         let mut blocked: Vec<_> =
             self.open_connections.borrow().values().filter(is_blocked).cloned().collect();
-        blocked.sort_by_key(|shared| std::cmp::Reverse(shared.unsent_bytes()));
+        blocked.sort_by_key(|shared| std::cmp::Reverse(shared.unsent().bytes));
         for shared in blocked {
             let idle_ms = now_ms.saturating_sub(shared.last_activity_ms.get());
-            if self
-                .response_budget
-                .unread_timeout_ms(used_bytes)
+            let timeout_ms = self.response_budget.unread_timeout_ms(used_bytes);
+            if timeout_ms
+                .or(shared.unsent().unread_timeout_ms())
                 .is_some_and(|timeout_ms| idle_ms >= timeout_ms)
             {
-                used_bytes -= shared.unsent_bytes();
+                used_bytes -= shared.unsent().bytes;
                 shared.request_close(CloseMode::Abort, CloseReason::NotReading);
             }
         }

@@ -201,9 +201,9 @@ impl Shared {
         self.response_budget.replace(self.unsent.replace(charge), charge);
     }
 
-    /// Returns the bytes of this connection's unsent responses.
-    pub(super) fn unsent_bytes(&self) -> usize {
-        self.unsent.get().bytes
+    /// Returns the charge for this connection's unsent responses.
+    pub(super) fn unsent(&self) -> Charge {
+        self.unsent.get()
     }
 
     /// Abandons all in-flight requests. They may still complete, with no effect.
@@ -278,7 +278,7 @@ impl Slot {
     /// Sets the counter for the connection's unsent responses if they are large, until its next request. Internal.
     #[doc(hidden)]
     pub fn count_response_in(&self, listing: Option<ListingBytes>) {
-        self.shared.charge_unsent(Charge { listing, ..self.shared.unsent.get() });
+        self.shared.charge_unsent(self.shared.unsent().followed_by(listing));
     }
 
     /// Starts no further request of this connection for `mute_ms` milliseconds.
