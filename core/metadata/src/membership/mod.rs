@@ -210,13 +210,20 @@ impl Snapshot {
     }
 
     /// Returns whether too many of a partition's replicas are down or lost for it to have a leader. During a
-    /// reassignment, the voters are not known exactly, and this is true only if no likely set of them has a majority.
+    /// reassignment, the voters are not known exactly, and this is true only if no likely set of them has a majority, and no
+    /// leader says otherwise.
     #[must_use]
     pub fn lacks_majority(&self, view: &PartitionView) -> bool {
         let is_gone = |replica: Replica| self.is_lost(replica) || is_replaced(replica, &view.replicas);
         let is_up = |replica: &&Replica| !is_gone(**replica) && !self.is_down(replica.node);
         if !view.is_reassigning() {
             return 2 * view.replicas.iter().filter(is_up).count() <= view.replicas.len();
+        }
+        // A cancelled move can leave any voters. A leader that has no majority among them resigns.
+        let is_node_up = |node: &NodeId| view.replica_on(*node).is_some_and(|replica| is_up(&&replica));
+        let still_leads = |leader: Leader| is_node_up(&leader.node) && !self.has_resigned(view.group, leader);
+        if view.leader.is_some_and(still_leads) && view.in_sync.iter().all(is_node_up) {
+            return false;
         }
         // Only voters are in the ISR.
         let is_promoted = |replica: &&Replica| view.in_sync.contains(&replica.node);

@@ -526,6 +526,37 @@ fn late_cancel_of_a_shrink_does_not_hide_the_leader_while_a_node_is_down() {
     });
 }
 
+/// A move away from a dead node is cancelled at every stage, and then another of the original nodes fails.
+#[test]
+fn no_cancelled_move_hides_a_leader_or_a_lost_majority() {
+    let mut outcomes = std::collections::BTreeSet::new();
+    for (target, cancelled_after_ms) in
+        [[1, 2, 4], [1, 4, 5]].into_iter().flat_map(|target| (0..14).map(move |stage| (target, 40 * stage)))
+    {
+        let mut cluster = Cluster::start_nodes(&Setup::default(), 5);
+        cluster.advance(3_000);
+        let group = cluster.create_topic(TOPIC, 1, &[]);
+        reassign(&mut cluster, &[1, 2, 3]);
+        produce_until_reassigned(&mut cluster, group, &[1, 2, 3]);
+        cluster.kill(3, true);
+        cluster.advance(8_000);
+        reassign(&mut cluster, &target);
+        cluster.advance(cancelled_after_ms);
+        reassign(&mut cluster, &[1, 2, 3]);
+        cluster.advance(2_000);
+        cluster.kill(2, true);
+        cluster.advance(15_000);
+        let (view, leader) = (partition_view(&cluster), cluster.current_leader(group));
+        for node in [1, 4, 5] {
+            let snapshot = &cluster[node].shard.context.snapshot;
+            let named = snapshot.acting_leader(&snapshot.topic(TOPIC).unwrap().partitions[0]);
+            assert_eq!(named.map(|one| one.node.0), leader, "{cancelled_after_ms} ms: {view:?}");
+        }
+        outcomes.insert(leader.is_some());
+    }
+    assert_eq!(outcomes.len(), 2);
+}
+
 /// The addition of a replica is cancelled while its membership change is still uncommitted. The Raft
 /// configuration then matches the target for a while, but the replica must still be removed once it has
 /// joined.
