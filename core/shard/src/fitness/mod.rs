@@ -83,13 +83,18 @@ impl ShardContext {
         self.lacks_store_for(group, node) && !self.health.of(self.node).lacks_store
     }
 
+    /// Returns whether some of the nodes that are up lack the object store, but not all.
+    pub(crate) fn do_some_nodes_lack_store(&self) -> bool {
+        let lacking =
+            || self.nodes_up.iter().chain([&self.node]).map(|node| self.health.of(*node).lacks_store);
+        lacking().any(|lacks| lacks) && lacking().any(|lacks| !lacks)
+    }
+
     /// Returns the nodes that should get no new replicas.
     pub(crate) fn unfit_nodes(&self) -> impl Iterator<Item = NodeId> {
         let lacks_store = |node: NodeId| self.health.of(node).lacks_store;
-        let nodes = || self.nodes_up.iter().copied().chain([self.node]);
-        let prefers_store = nodes().any(lacks_store)
-            && !nodes().all(lacks_store)
-            && self.snapshot.topic_needing_object_store().is_some();
+        let prefers_store =
+            self.do_some_nodes_lack_store() && self.snapshot.topic_needing_object_store().is_some();
         let brokers = self.snapshot.brokers.keys().copied();
         brokers.filter(move |node| self.has_disk_fault(*node) || prefers_store && lacks_store(*node))
     }
@@ -330,7 +335,10 @@ impl HealthMonitor {
                 && self.is_majority(|peer| !peer.health.has_overdue_io),
             is_starting: before.is_starting,
             lacks_store: match context.limits.tiering {
-                Some(_) => context.remote.budgets.lacks_identity.load(Ordering::Relaxed),
+                Some(_) => {
+                    context.remote.ownership.is_unreachable
+                        || context.remote.budgets.lacks_identity.load(Ordering::Relaxed)
+                }
                 None => {
                     context.snapshot.tiering_level > 0
                         && context.snapshot.topic_needing_object_store().is_some()

@@ -51,7 +51,7 @@ pub(crate) struct NodeHealth {
     pub(crate) is_self_fenced: bool,
     /// Whether the node has not registered since it started, and therefore accepts no clients.
     pub(crate) is_starting: bool,
-    /// Whether the node has no object store or a wrong one, and therefore cannot serve tiered records.
+    /// Whether the node has no object store, a wrong one or no access to it, and therefore cannot serve tiered records.
     pub(crate) lacks_store: bool,
 }
 

@@ -46,6 +46,8 @@ pub(crate) struct Ownership {
     pub(crate) recorded_generation: u64,
     /// Whether the store is known to belong to another cluster, or is read-only.
     pub(crate) is_foreign_or_read_only: bool,
+    /// Whether the latest check has got no response from the store, or an error.
+    pub(crate) is_unreachable: bool,
     /// The Unix time in milliseconds at which the cluster was found to be an older copy.
     pub(crate) rolled_back_ms: Option<i64>,
     /// The Unix time in milliseconds at which all nodes were found to have restarted.

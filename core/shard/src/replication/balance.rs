@@ -35,6 +35,10 @@ const LEADER_TENURE_MIN_MS: u64 = 5_000;
 /// Time after which a node that accepts no clients yet gives up its leaderships. An ordinary start takes less.
 const STARTING_MS: u64 = 2_000;
 
+/// Time after which a node without the object store gives up its tiered partitions. By then, every node has noticed the
+/// beginning or the end of an outage that they share.
+const WITHOUT_STORE_MS: u64 = 10_000;
+
 /// A partition is flapping if its leadership returns to this replica within this time after a transfer.
 const FLAP_WINDOW_MS: u64 = 15_000;
 
@@ -64,6 +68,8 @@ pub(super) struct LeaderBalancer {
     next_check_ms: u64,
     /// When this shard first saw that its node accepts no clients yet.
     starting_since_ms: Option<u64>,
+    /// Since when this node has lacked the object store that another node has.
+    without_store_since_ms: Option<u64>,
     /// Number of transfers because of an impairment.
     impairment_transfers: usize,
 }
@@ -125,7 +131,12 @@ impl Replication {
                 non_preferred.contains_key(group) || now_ms < last.at_ms + FLAP_WINDOW_MS
             });
         }
-        if context.health.of(context.node).lacks_store && balance.to_check.is_empty() {
+        let lacks_store = context.health.of(context.node).lacks_store && context.do_some_nodes_lack_store();
+        balance.without_store_since_ms =
+            lacks_store.then(|| balance.without_store_since_ms.unwrap_or(now_ms));
+        let lacks_store =
+            balance.without_store_since_ms.is_some_and(|since_ms| now_ms >= since_ms + WITHOUT_STORE_MS);
+        if lacks_store && balance.to_check.is_empty() {
             let groups = context.partitions.keys().rev().copied();
             balance.to_check = groups.filter(|group| context.lacks_store_for(*group, context.node)).collect();
         }
@@ -140,7 +151,7 @@ impl Replication {
             match impairment {
                 Some(impairment) => self.transfer_from_impaired(context, group, impairment),
                 None if is_unavailable => self.transfer_from_unavailable(context, group),
-                None if context.lacks_store_for(group, context.node) => {
+                None if lacks_store && context.lacks_store_for(group, context.node) => {
                     self.transfer_to_store(context, group)
                 }
                 None => self.transfer_to_preferred(context, group),

@@ -162,6 +162,7 @@ impl OwnershipCheck {
         match context.snapshot.tiering_level {
             _ if self.checked_metadata.2 => {
                 context.remote.budgets.lacks_identity.store(false, Ordering::Relaxed);
+                context.remote.ownership.is_unreachable = false;
                 self.reject(context, READ_ONLY_REASON, CHECK_INTERVAL_MS);
             }
             TIERING_IDENTIFIED.. => self.send(context, Step::HeadTakeOver),
@@ -218,6 +219,9 @@ impl OwnershipCheck {
         result: Result<StoreResponse, StoreError>,
     ) {
         self.is_checking = false;
+        if matches!(step, Step::HeadTakeOver | Step::HeadIdentity) {
+            context.remote.ownership.is_unreachable = !matches!(result, Ok(_) | Err(StoreError::NotFound));
+        }
         match (step, result) {
             (Step::WriteIdentity, Ok(_)) => (self.has_written_identity, self.next_check_at_ms) = (true, 0),
             (Step::HeadTakeOver, Err(StoreError::NotFound)) => self.send(context, Step::HeadIdentity),

@@ -369,6 +369,40 @@ fn no_tiered_partition_comes_to_depend_on_a_node_without_the_clusters_store() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
+fn a_node_whose_store_fails_serves_no_consumer_of_a_tiered_partition() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("failing-bucket");
+    let (bucket, link) = (directory.path().join("bucket"), directory.path().join("link"));
+    let selector = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+    let mut cluster =
+        Cluster::prepare("failing-store", Options::five_nodes().kafka("replica.selector.class", selector));
+    cluster.allow_in_log("store");
+    fs::create_dir(&bucket).unwrap();
+    std::os::unix::fs::symlink(&bucket, &link).unwrap();
+    for node in 1..=5 {
+        let url = if node == 5 { &link } else { &bucket };
+        cluster.set_extra_config(node, &format!("[store]\nurl = {url:?}\nupload_interval_ms = 300\n"));
+    }
+    cluster.start_all();
+    cluster.create_on_nodes("t", &[&[5, 1, 3]], &[("remote.storage.enable", "true")]);
+    cluster.fill("t", 0, 1, 100);
+    fs::remove_file(&link).unwrap();
+    fs::write(&link, "no directory").unwrap();
+    cluster.wait("another node leads", 2 * FORMATION_TIMEOUT, |cluster| {
+        cluster.agreed_leaders("t").is_some_and(|leaders| leaders[&0] != 5)
+    });
+    let leader = cluster.leader("t", 0);
+    let topic = FetchTopic::default().with_topic(str_bytes("t").into());
+    let request = FetchRequest::default().with_rack_id(str_bytes("c")).with_topics(vec![
+        topic.with_partitions(vec![FetchPartition::default().with_partition_max_bytes(1_000)]),
+    ]);
+    let response: FetchResponse = cluster.connect(leader).request(ApiKey::Fetch, 11, &request).unwrap();
+    let partition = &response.responses[0].partitions[0];
+    assert_eq!((partition.error_code, partition.preferred_read_replica.0), (0, -1));
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replica_that_cannot_find_its_objects_is_not_drained() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("unshared-bucket");

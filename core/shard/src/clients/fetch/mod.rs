@@ -389,7 +389,10 @@ impl ClientRequests {
             return None;
         }
         let in_sync = partition.in_sync.nodes().iter();
-        in_sync.copied().find(|node| is_in_client_rack(node) && context.nodes_up.contains(node))
+        let has_store = |node: &NodeId| !(context.health.of(*node).lacks_store && partition.uses_store());
+        in_sync
+            .copied()
+            .find(|node| is_in_client_rack(node) && context.nodes_up.contains(node) && has_store(node))
     }
 
     fn start_read(&mut self, context: &mut ShardContext, read: FileRead) {
