@@ -209,20 +209,26 @@ impl Snapshot {
         self.fenced.contains(&node) && !self.balancer.membership.reached_by_others.contains(&node)
     }
 
-    /// Returns whether too many of a partition's replicas are down or lost for it to have a leader. During a
-    /// reassignment, the voters are not known exactly, and this is true only if no likely set of them has a majority, and no
-    /// leader says otherwise.
+    /// Returns whether too many of a partition's replicas are down or lost for it to have a leader, and no leader says
+    /// otherwise. During a reassignment, the voters are not known exactly, and this is true only if no likely set of them has a
+    /// majority.
     #[must_use]
     pub fn lacks_majority(&self, view: &PartitionView) -> bool {
         let is_gone = |replica: Replica| self.is_lost(replica) || is_replaced(replica, &view.replicas);
         let is_up = |replica: &&Replica| !is_gone(**replica) && !self.is_down(replica.node);
+        // A cancelled move or shrink can leave any voters. A leader that has no majority among them resigns.
+        let is_node_up = |node: &&NodeId| view.replica_on(**node).is_some_and(|replica| is_up(&&replica));
+        let still_leads = |leader: Leader| {
+            is_node_up(&&leader.node)
+                && !self.has_resigned(view.group, leader)
+                && !self.brokers.get(&leader.node).is_some_and(Broker::runs_older_version)
+                && 2 * view.in_sync.iter().filter(is_node_up).count() > view.in_sync.len()
+        };
         if !view.is_reassigning() {
-            return 2 * view.replicas.iter().filter(is_up).count() <= view.replicas.len();
+            return 2 * view.replicas.iter().filter(is_up).count() <= view.replicas.len()
+                && !view.leader.is_some_and(still_leads);
         }
-        // A cancelled move can leave any voters. A leader that has no majority among them resigns.
-        let is_node_up = |node: &NodeId| view.replica_on(*node).is_some_and(|replica| is_up(&&replica));
-        let still_leads = |leader: Leader| is_node_up(&leader.node) && !self.has_resigned(view.group, leader);
-        if view.leader.is_some_and(still_leads) && view.in_sync.iter().all(is_node_up) {
+        if view.leader.is_some_and(still_leads) {
             return false;
         }
         // Only voters are in the ISR.

@@ -526,6 +526,43 @@ fn late_cancel_of_a_shrink_does_not_hide_the_leader_while_a_node_is_down() {
     });
 }
 
+/// A shrink that drops two dead nodes is cancelled at every stage, and then a third node fails.
+#[test]
+fn no_cancelled_shrink_hides_a_leader_or_a_lost_majority() {
+    let mut outcomes = std::collections::BTreeSet::new();
+    for cancelled_after_ms in (0..14).map(|stage| 25 * stage) {
+        let mut cluster = Cluster::start_nodes(&Setup::default(), 7);
+        cluster.advance(3_000);
+        let group = cluster.create_topic(TOPIC, 1, &[]);
+        reassign(&mut cluster, &[1, 2, 3, 4, 5]);
+        produce_until_reassigned(&mut cluster, group, &[1, 2, 3, 4, 5]);
+        [4, 5].into_iter().for_each(|node| cluster.kill(node, true));
+        cluster.advance(8_000);
+        reassign(&mut cluster, &[1, 2, 3]);
+        cluster.advance(cancelled_after_ms);
+        reassign(&mut cluster, &[1, 2, 3, 4, 5]);
+        cluster.advance(2_000);
+        cluster.kill(3, true);
+        cluster.advance(15_000);
+        outcomes.insert(assert_named_leader_leads(&cluster, group, &[1, 2, 6, 7]));
+    }
+    assert_eq!(outcomes.len(), 2);
+}
+
+/// Checks that these nodes name the partition's leader, or none if it has none. Returns whether it has one.
+fn assert_named_leader_leads(cluster: &Cluster, group: RaftGroupId, nodes: &[i32]) -> bool {
+    for node in nodes {
+        let snapshot = &cluster[*node].shard.context.snapshot;
+        let view = &snapshot.topic(TOPIC).unwrap().partitions[0];
+        assert_eq!(
+            snapshot.acting_leader(view).map(|one| one.node.0),
+            cluster.current_leader(group),
+            "{view:?}"
+        );
+    }
+    cluster.current_leader(group).is_some()
+}
+
 /// A move away from a dead node is cancelled at every stage, and then another of the original nodes fails.
 #[test]
 fn no_cancelled_move_hides_a_leader_or_a_lost_majority() {
@@ -546,13 +583,7 @@ fn no_cancelled_move_hides_a_leader_or_a_lost_majority() {
         cluster.advance(2_000);
         cluster.kill(2, true);
         cluster.advance(15_000);
-        let (view, leader) = (partition_view(&cluster), cluster.current_leader(group));
-        for node in [1, 4, 5] {
-            let snapshot = &cluster[node].shard.context.snapshot;
-            let named = snapshot.acting_leader(&snapshot.topic(TOPIC).unwrap().partitions[0]);
-            assert_eq!(named.map(|one| one.node.0), leader, "{cancelled_after_ms} ms: {view:?}");
-        }
-        outcomes.insert(leader.is_some());
+        outcomes.insert(assert_named_leader_leads(&cluster, group, &[1, 4, 5]));
     }
     assert_eq!(outcomes.len(), 2);
 }

@@ -59,9 +59,9 @@ pub(in crate::cluster) fn unfit_nodes(
     reports.iter().filter_map(|(id, found)| Some((*id, reason(found)?))).collect()
 }
 
-/// Returns whether a node has no object store or a wrong one. Other problems of the store tend to be brief, and to hit all nodes.
+/// Returns whether a node has no object store, a wrong one or no access to it.
 fn lacks_store(condition: &Condition) -> bool {
-    let causes = ["identity object is not in the store", "has no store.url"];
+    let causes = ["identity object is not in the store", "has no store.url", "cannot access the store"];
     condition.is(Kind::StoreMissing)
         || condition.is(Kind::StoreProblem) && causes.iter().any(|cause| condition.cause.contains(cause))
 }

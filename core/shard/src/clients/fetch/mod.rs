@@ -389,7 +389,7 @@ impl ClientRequests {
             return None;
         }
         let in_sync = partition.in_sync.nodes().iter();
-        let has_store = |node: &NodeId| !(context.health.of(*node).lacks_store && partition.uses_store());
+        let has_store = |node: &NodeId| !context.would_lose_store(partition.group, *node);
         in_sync
             .copied()
             .find(|node| is_in_client_rack(node) && context.nodes_up.contains(node) && has_store(node))
