@@ -14,6 +14,7 @@ use chronik_core_metadata::snapshot::PartitionView;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 
 use crate::context::ShardContext;
+use crate::fitness::Impairment;
 use crate::partition::Partition;
 use crate::storage::Removal;
 use crate::{Shard, Timer};
@@ -132,13 +133,21 @@ impl ShardContext {
         partition.members.iter().filter(is_other_member).map(|one| one.node).collect()
     }
 
-    /// Returns whether the local replica leads, and has a quorum of reachable replicas that are caught up on other nodes than
-    /// `without`.
+    /// Returns whether the local replica leads, and has a quorum of reachable replicas that are caught up, and can append an
+    /// entry, on other nodes than `without`.
     pub(crate) fn has_quorum_without(&self, group: RaftGroupId, without: Option<NodeId>) -> bool {
+        let (commit, members) = (self.driver.commit(group).unwrap_or_default(), self.driver.progress(group));
         let is_counted = |peer: PeerId| {
-            let is_other = |node: NodeId| Some(node) != without;
+            let is_usable = |node: NodeId| {
+                let health = self.health.of(node);
+                let is_hung = health.has_overdue_io || health.impairment == Some(Impairment::DiskStalled);
+                // A full disk accepts a membership change, but not the records before it.
+                let lacks_entries =
+                    members.iter().any(|member| member.peer == peer && member.matched < commit);
+                Some(node) != without && !is_hung && !(self.has_disk_fault(node) && lacks_entries)
+            };
             self.driver.state(group).is_some_and(|state| state.peer == peer)
-                || self.reachable_node(group, peer).is_some_and(is_other)
+                || self.reachable_node(group, peer).is_some_and(is_usable)
                     && self.driver.is_caught_up(group, peer)
         };
         self.leader_term(group).is_ok() && self.driver.is_quorum(group, is_counted)

@@ -33,6 +33,29 @@ fn a_leader_with_a_hung_disk_resigns_and_returns_after_it_has_recovered() {
 }
 
 #[test]
+fn an_empty_directory_waits_while_another_replica_is_on_a_hung_disk() {
+    let mut cluster = Cluster::start_nodes(&Setup::default(), 5);
+    cluster.advance(3_000);
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    super::membership::reassign(&mut cluster, &[3, 4, 5]);
+    cluster.advance(10_000);
+    cluster[4].hold_wal_writes = true;
+    let leader = cluster.wait_for_leader(group);
+    send_one_record(&mut cluster, leader, group);
+    cluster.advance(8_000);
+    let directory = |cluster: &Cluster| cluster[1].shard.context.snapshot.brokers[&NodeId(5)].directory;
+    let registered = directory(&cluster);
+    cluster.kill(5, true);
+    cluster.advance(8_000);
+    cluster.restart_wiped(5);
+    cluster.advance(10_000);
+    assert_eq!(directory(&cluster), registered);
+    cluster[4].hold_wal_writes = false;
+    cluster.advance(10_000);
+    cluster.wait_until("the empty directory has taken over", |cluster| directory(cluster) != registered);
+}
+
+#[test]
 fn leadership_stays_while_a_majority_of_the_disks_hangs() {
     for hung_followers in 1..=2 {
         let (mut cluster, group, leader) = Cluster::with_topic();
