@@ -219,8 +219,15 @@ impl OwnershipCheck {
         result: Result<StoreResponse, StoreError>,
     ) {
         self.is_checking = false;
-        if matches!(step, Step::HeadTakeOver | Step::HeadIdentity) {
-            context.remote.ownership.is_unreachable = !matches!(result, Ok(_) | Err(StoreError::NotFound));
+        // A HEAD may succeed where no object can be read, as without the permission to decrypt.
+        let is_unreachable = &mut context.remote.ownership.is_unreachable;
+        match (step, &result) {
+            (Step::ReadClaim, Ok(_) | Err(StoreError::NotFound)) | (Step::HeadTakeOver, Ok(_)) => {
+                *is_unreachable = false
+            }
+            (_, Ok(_) | Err(StoreError::NotFound)) => {}
+            (Step::HeadTakeOver | Step::HeadIdentity | Step::ReadClaim, Err(_)) => *is_unreachable = true,
+            _ => {}
         }
         match (step, result) {
             (Step::WriteIdentity, Ok(_)) => (self.has_written_identity, self.next_check_at_ms) = (true, 0),
@@ -364,7 +371,10 @@ impl OwnershipCheck {
     fn fail(&mut self, context: &mut ShardContext, step: Step, error: &StoreError) {
         let operation = match step {
             Step::ReadClaim => {
-                format!("read {} (if it is corrupt, delete it)", context.cluster_path(layout::OWNER))
+                format!(
+                    "access the store to read {} (if it is corrupt, delete it)",
+                    context.cluster_path(layout::OWNER)
+                )
             }
             _ => "access the store".to_owned(),
         };

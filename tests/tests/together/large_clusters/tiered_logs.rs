@@ -370,6 +370,18 @@ fn no_tiered_partition_comes_to_depend_on_a_node_without_the_clusters_store() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_node_whose_store_fails_serves_no_consumer_of_a_tiered_partition() {
+    check_that_consumers_avoid_node_5(|link, _| fs::write(link, "no directory").unwrap());
+    // Only reads fail.
+    check_that_consumers_avoid_node_5(|link, identity| {
+        let identity = link.join(identity);
+        fs::create_dir_all(identity.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink("owner", identity.with_file_name("owner")).unwrap();
+        fs::write(identity, "").unwrap();
+    });
+}
+
+/// `replace_store` gets the path of node 5's store, and that of the identity object in it.
+fn check_that_consumers_avoid_node_5(replace_store: fn(&Path, &Path)) {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("failing-bucket");
     let (bucket, link) = (directory.path().join("bucket"), directory.path().join("link"));
@@ -386,8 +398,10 @@ fn a_node_whose_store_fails_serves_no_consumer_of_a_tiered_partition() {
     cluster.start_all();
     cluster.create_on_nodes("t", &[&[5, 1, 3]], &[("remote.storage.enable", "true")]);
     cluster.fill("t", 0, 1, 100);
+    let identity = || files_below(&bucket).into_iter().find(|file| file.ends_with("identity"));
+    cluster.wait("the store has its identity object", FORMATION_TIMEOUT, |_| identity().is_some());
     fs::remove_file(&link).unwrap();
-    fs::write(&link, "no directory").unwrap();
+    replace_store(&link, identity().unwrap().strip_prefix(&bucket).unwrap());
     cluster.wait("another node leads", 2 * FORMATION_TIMEOUT, |cluster| {
         cluster.agreed_leaders("t").is_some_and(|leaders| leaders[&0] != 5)
     });
