@@ -61,8 +61,8 @@ pub struct HandlerContext {
     pub responses: Rc<ResponseBudget>,
     /// The node's memory budget for requests with very many elements.
     pub(crate) wide_requests: WideRequestBudget,
-    /// Ends with this shard's latest Metadata request for all topics. These run one at a time, because each may be large.
-    pub(crate) last_full_metadata: RefCell<Option<chronik_net::rt::event::OneShotReceiver<()>>>,
+    /// Ends with this shard's latest Metadata request for all topics or many partitions. These run one at a time.
+    pub(crate) last_large_metadata: RefCell<Option<chronik_net::rt::event::OneShotReceiver<()>>>,
     /// The share sessions of the node.
     pub share_sessions: Arc<ShareSessions>,
     /// The node's authentication and authorization state.

@@ -30,6 +30,7 @@ use crate::metadata::snapshot::SnapshotBuilder;
 use crate::metadata::state::MetadataState;
 
 mod access;
+mod large_metadata;
 mod listeners;
 mod quotas;
 mod rig;

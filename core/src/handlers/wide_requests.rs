@@ -34,7 +34,7 @@ static OTHER_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// Unsent Metadata responses count apart from listings, so that a slow tool delays no consumer with a pattern.
 static METADATA_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// Interval at which Metadata for all topics checks its budget, which other shards free without a notification.
+/// Interval at which a large Metadata request checks its budget, which other shards free without a notification.
 const METADATA_RETRY: Duration = Duration::from_millis(20);
 
 /// Returns the budget that has the response to `frame` until that is sent, if it is large.
@@ -87,7 +87,7 @@ impl WideRequestBudget {
         self.charge(used_bytes, elements * element_bytes).map(Some)
     }
 
-    /// Waits until unsent Metadata responses leave memory for another one with all topics.
+    /// Waits until unsent Metadata responses leave memory for another large one.
     pub(super) async fn wait_for_metadata_memory(self) {
         while METADATA_BYTES.load(Ordering::Relaxed) >= self.limit_bytes {
             sleep(METADATA_RETRY).await;

@@ -190,7 +190,7 @@ impl ShardTask {
         let context = Rc::new(HandlerContext {
             responses: responses.clone(),
             wide_requests: memory.wide_requests(),
-            last_full_metadata: RefCell::default(),
+            last_large_metadata: RefCell::default(),
             router: router.clone(),
             own_shard: Rc::downgrade(&shard),
             node_probe: Box::new(peers.clone()),

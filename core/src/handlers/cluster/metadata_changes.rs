@@ -383,22 +383,35 @@ async fn respond_with_metadata(
     };
     let unreachable_nodes =
         wait_for_live_leaders(context, |snapshot| query.leaders(snapshot, LEADERS_MAX)).await;
-    let (_until_written, end) = matches!(query.topics, TopicSelection::All).then(oneshot).unzip();
-    if let Some(previous_end) = end.and_then(|end| context.last_full_metadata.replace(Some(end))) {
-        previous_end.await;
+    let (mut is_large, mut failed) = (true, Vec::new());
+    if !matches!(query.topics, TopicSelection::All) {
+        let mut response = metadata(&context.router.snapshot(), &query);
+        is_large = partition_count(&response) >= PARTITIONS_PER_STEP;
+        let names = std::mem::take(&mut response.to_create);
+        if names.is_empty() && !is_large {
+            response.lost = unreachable_nodes;
+            return write_metadata(header, &response).await;
+        }
+        drop(response);
+        if !names.is_empty() {
+            failed = creation::auto_create(context, &names, AUTO_CREATE_TIMEOUT_MS).await;
+        }
     }
-    if matches!(query.topics, TopicSelection::All) {
+    let (_until_written, end) = is_large.then(oneshot).unzip();
+    if let Some(end) = end {
+        if let Some(previous_end) = context.last_large_metadata.replace(Some(end)) {
+            previous_end.await;
+        }
         context.wide_requests.wait_for_metadata_memory().await;
     }
     let mut response = metadata(&context.router.snapshot(), &query);
-    if !response.to_create.is_empty() {
-        let names = std::mem::take(&mut response.to_create);
-        let failed = creation::auto_create(context, &names, AUTO_CREATE_TIMEOUT_MS).await;
-        response = metadata(&context.router.snapshot(), &query);
-        response.creation_failed(&failed);
-    }
+    response.creation_failed(&failed);
     response.lost = unreachable_nodes;
     write_metadata(header, &response).await
+}
+
+fn partition_count(response: &MetadataReply) -> usize {
+    response.topics.iter().map(super::metadata::TopicRow::partition_count).sum()
 }
 
 /// Encodes the response directly from the snapshot, so that each name is copied only once.
@@ -413,7 +426,7 @@ async fn write_metadata(header: &RequestHeader, response: &MetadataReply) -> Opt
         cluster_id: response.cluster_id(),
         controller_id: response.controller_id(),
         topic_count: response.topics.len(),
-        partition_count_hint: response.topics.iter().map(super::metadata::TopicRow::partition_count).sum(),
+        partition_count_hint: partition_count(response),
     };
     let code = |code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
     let (mut writer, mut partition_count) = (MetadataWriter::new(header, &head), 0);

@@ -74,7 +74,7 @@ impl Harness {
             metrics: Arc::clone(&metrics),
             of_all: vec![metrics],
             share_sessions: Arc::default(),
-            last_full_metadata: RefCell::default(),
+            last_large_metadata: RefCell::default(),
             wide_requests: crate::handlers::wide_requests::WideRequestBudget { limit_bytes: usize::MAX },
             responses: Rc::new(chronik_net::connection::ResponseBudget::new(usize::MAX)),
             watches: RefCell::default(),
