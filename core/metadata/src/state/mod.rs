@@ -34,7 +34,8 @@ mod replicas;
 
 pub use difference::changes_between;
 pub use replicas::MetadataReplicas;
-pub(super) use replicas::same_members;
+#[doc(hidden)]
+pub use replicas::same_members;
 
 /// Number of completed request ids remembered. Retries arrive within seconds, and no node sends this many
 /// requests in that time.

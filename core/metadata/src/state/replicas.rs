@@ -380,6 +380,6 @@ fn without<T: Copy + PartialEq>(all: &[T], some: &[T]) -> Vec<T> {
 }
 
 /// Whether two lists have the same elements, in any order.
-pub(crate) fn same_members<T: PartialEq>(left: &[T], right: &[T]) -> bool {
+pub fn same_members<T: PartialEq>(left: &[T], right: &[T]) -> bool {
     left.len() == right.len() && left.iter().all(|one| right.contains(one))
 }

@@ -12,7 +12,7 @@ use chronik_core_health::recovery::RecoveryRequest;
 use chronik_core_metadata::command::RequestId;
 use chronik_core_metadata::controller::Plan;
 use chronik_core_metadata::membership::{ReplicaMessage, ReplicaReports, ReplicaStatus};
-use chronik_core_metadata::state::{Broker, MetadataState};
+use chronik_core_metadata::state::{Broker, MetadataState, same_members};
 use chronik_net_codec::messages::UpdateFeaturesResponse;
 use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_net_codec::tags;
@@ -143,10 +143,7 @@ fn groups_with_other_replicas(before: &MetadataState, now: &MetadataState) -> BT
         (0..).zip(&topic.partitions).map(|(index, partition)| (before.partition(&topic.id, index), partition))
     });
     let changed = partitions.filter(|(earlier, partition)| {
-        earlier.is_none_or(|earlier| {
-            earlier.replicas.len() != partition.replicas.len()
-                || partition.replicas.iter().any(|replica| !earlier.replicas.contains(replica))
-        })
+        earlier.is_none_or(|earlier| !same_members(&partition.replicas, &earlier.replicas))
     });
     changed.map(|(_, partition)| partition.group).collect()
 }

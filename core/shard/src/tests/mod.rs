@@ -3,6 +3,7 @@
 
 mod acks;
 mod caching;
+mod cancelled_moves;
 mod cluster;
 mod cluster_rig;
 mod compaction;
