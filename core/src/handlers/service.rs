@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use chronik_net::codec::ApiKey;
 use chronik_net::connection::{self, Call, CloseReason, ConnectionInfo, Service, Slot};
 use chronik_net::rt::clock;
 use chronik_net::rt::rate_limit::LogRateLimit;
@@ -85,6 +86,10 @@ impl Service for BrokerService {
         self.0.wide_requests.admit(frame).map(|permit| connection.wide_request = permit).is_ok()
     }
 
+    fn is_read_only(&self, frame: &[u8]) -> bool {
+        super::wide_requests::is_read_only(frame)
+    }
+
     fn call(&self, connection: &mut Connection, frame: BytesMut, slot: &Slot) -> Call {
         let done = || -> CompletionCallback {
             let responder = slot.responder();
@@ -94,6 +99,7 @@ impl Service for BrokerService {
         if dispatch::waits_for_other_members(&frame) {
             slot.release_budget();
         }
+        let is_metadata = frame.starts_with(&ApiKey::Metadata.key().to_be_bytes());
         let started = dispatch::dispatch(&self.0, connection, frame, done);
         let mute_ms = std::mem::take(&mut connection.mute_ms);
         if mute_ms > 0 {
@@ -106,7 +112,11 @@ impl Service for BrokerService {
         }
         match started {
             DispatchResult::Ended(outcome) => Call::Done(outcome.into()),
-            DispatchResult::Later(response) => Call::Later(Box::pin(async move { response.await.into() })),
+            DispatchResult::Later(response) => {
+                let response = Box::pin(async move { response.await.into() });
+                // Large Metadata responses are built one at a time, and none for a client that has left.
+                Call::Later(if is_metadata { slot.cancel_on_close(response) } else { response })
+            }
             DispatchResult::Deferred => Call::Deferred,
         }
     }

@@ -37,9 +37,39 @@ static METADATA_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// Interval at which a large Metadata request checks its budget, which other shards free without a notification.
 const METADATA_RETRY: Duration = Duration::from_millis(20);
 
+fn api_of(frame: &[u8]) -> Option<ApiKey> {
+    ApiKey::from_key(i16::from_be_bytes(*frame.first_chunk()?))
+}
+
+/// Returns whether a request that can be wide is of no use to anyone but the client that reads its response.
+pub(super) fn is_read_only(frame: &[u8]) -> bool {
+    matches!(
+        api_of(frame),
+        Some(
+            ApiKey::Fetch
+                | ApiKey::ListOffsets
+                | ApiKey::Metadata
+                | ApiKey::OffsetFetch
+                | ApiKey::OffsetForLeaderEpoch
+                | ApiKey::FindCoordinator
+                | ApiKey::ListPartitionReassignments
+                | ApiKey::ConsumerGroupDescribe
+                | ApiKey::ShareGroupDescribe
+                | ApiKey::StreamsGroupDescribe
+                | ApiKey::DescribeConfigs
+                | ApiKey::DescribeGroups
+                | ApiKey::DescribeLogDirs
+                | ApiKey::DescribeProducers
+                | ApiKey::DescribeShareGroupOffsets
+                | ApiKey::DescribeTopicPartitions
+                | ApiKey::DescribeTransactions
+        )
+    )
+}
+
 /// Returns the budget that has the response to `frame` until that is sent, if it is large.
 pub(super) fn response_counter(frame: &[u8]) -> Option<ListingBytes> {
-    match ApiKey::from_key(i16::from_be_bytes(*frame.first_chunk()?))? {
+    match api_of(frame)? {
         ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::Produce => None,
         ApiKey::Metadata => Some(&METADATA_BYTES),
         _ => Some(&LISTING_BYTES),

@@ -207,6 +207,14 @@ pub trait Service: 'static {
         true
     }
 
+    /// Whether a request changes nothing. It is then skipped if its client leaves while it waits for
+    /// [`Service::try_admit`], so that clients that time out and retry do not lengthen the wait. Internal.
+    #[doc(hidden)]
+    fn is_read_only(&self, frame: &[u8]) -> bool {
+        let _ = frame;
+        false
+    }
+
     /// Starts a request. `frame` excludes the length prefix. This method is not async and is called in
     /// arrival order, so requests are dispatched in arrival order.
     fn call(&self, connection: &mut Self::Connection, frame: BytesMut, slot: &Slot) -> Call;

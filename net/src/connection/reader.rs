@@ -114,12 +114,15 @@ impl<'a, S: Service> Reader<'a, S> {
                 if self.shared.close_mode().is_some() {
                     return Ok(());
                 }
-                if !self.service.try_admit(self.connection, &frame) {
+                if self.service.try_admit(self.connection, &frame) {
+                    self.start_request(frame, pipelined);
+                } else {
                     self.buffered_input.pending_frame = Some((frame, pipelined));
                     sleep(ADMISSION_RETRY).await;
-                    continue;
+                    if !self.skip_abandoned_request() {
+                        continue;
+                    }
                 }
-                self.start_request(frame, pipelined);
                 let mut rest = std::mem::take(&mut self.buffered_input.rest);
                 let consumed = self.process_input(&rest)?;
                 rest.advance(consumed);
@@ -136,6 +139,15 @@ impl<'a, S: Service> Reader<'a, S> {
             }
         }
         Ok(())
+    }
+
+    /// Drops the waiting request if it only reads and its client has left. The requests behind it still run, because
+    /// a producer with acks=0 closes without waiting.
+    fn skip_abandoned_request(&mut self) -> bool {
+        let is_abandoned = |(frame, _): &mut (BytesMut, bool)| {
+            self.service.is_read_only(frame) && self.socket.is_closed_by_peer()
+        };
+        self.buffered_input.pending_frame.take_if(is_abandoned).is_some()
     }
 
     /// Polls until one receive succeeds, the connection must wait for memory, or it must close.

@@ -5,7 +5,11 @@
 //! service runs.
 
 use std::cell::{Cell, RefCell};
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::Poll;
+
+use futures_lite::future::poll_fn;
 
 use super::budget::RequestBudget;
 use super::pipeline::{Pipeline, Response};
@@ -279,6 +283,19 @@ impl Slot {
     #[doc(hidden)]
     pub fn count_response_in(&self, listing: Option<ListingBytes>) {
         self.shared.charge_unsent(self.shared.unsent().followed_by(listing));
+    }
+
+    /// Returns a future that runs `request`, but drops it at its first wake-up after the connection has closed. Internal.
+    #[doc(hidden)]
+    pub fn cancel_on_close(
+        &self,
+        mut request: Pin<Box<dyn Future<Output = Outcome>>>,
+    ) -> Pin<Box<dyn Future<Output = Outcome>>> {
+        let shared = self.shared.clone();
+        Box::pin(poll_fn(move |context| match shared.close_mode() {
+            Some(CloseMode::Abort) => Poll::Ready(Outcome::NoReply),
+            _ => request.as_mut().poll(context),
+        }))
     }
 
     /// Starts no further request of this connection for `mute_ms` milliseconds.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_lite::future::{or, poll_fn};
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use glommio::net::TcpStream;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, Shutdown, SocketFlags, SocketType, recv, send, shutdown, sockopt,
@@ -159,6 +160,14 @@ impl Socket {
         let peeked =
             self.with_descriptor(|socket| recv(socket, &mut byte[..], RecvFlags::PEEK | RecvFlags::DONTWAIT));
         peeked.is_err_and(|error| error == Errno::AGAIN)
+    }
+
+    /// Whether the peer has closed or reset the connection, even if input is still unread.
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        self.with_descriptor(|socket| {
+            let mut descriptors = [PollFd::new(&socket, PollFlags::RDHUP)];
+            poll(&mut descriptors, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+        })
     }
 
     /// Runs `action` on the descriptor.

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 use chronik_net::codec::{ApiKey, ErrorCode, ProduceRequest};
 use chronik_tests::broker::{Broker, Options};
-use chronik_tests::lock;
 use chronik_tests::process::{eventually, status_kib};
 use chronik_tests::records::{batch, now_ms, read_all};
 use chronik_tests::store::list_offset;
 use chronik_tests::topics::{create, try_alter};
 use chronik_tests::transactions::find_coordinator;
 use chronik_tests::wire::{Connection, produce_request};
+use chronik_tests::{http, lock};
 use chronik_wal::compress::{Compression, CompressionLevels};
 use chronik_wal::records::{BatchBuilder, recompress};
 
@@ -212,9 +212,21 @@ fn listings_that_are_read_slowly_stay_within_the_memory_and_stop_no_consumer() {
         assert!(heap_mib <= 128, "the heap has {heap_mib} MiB");
     }
     drop(tools);
+    let metric = |name: &str, label: &str| -> u64 {
+        let (_, text) = http::get(&broker.admin_address(), "/metrics").unwrap();
+        let rows =
+            text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name) && line.contains(label));
+        rows.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    };
+    eventually("only the consumer is connected", Duration::from_secs(120), || {
+        metric("chronik_connections", "") == 1
+    });
     let mut tool = Connection::try_open_with_timeout(&broker.address(), Duration::from_secs(120)).unwrap();
     tool.send_raw(&frame).unwrap();
     assert!(tool.receive().unwrap().len() > 7 << 20);
+    // Two unread responses exhaust the budget, so the other tools were still waiting when they left.
+    let built = metric("chronik_requests_total", "DescribeConfigs");
+    assert!((1..10).contains(&built), "{built} responses were built");
 }
 
 #[test]

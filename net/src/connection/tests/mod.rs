@@ -1,6 +1,7 @@
 //! Tests of connections over real sockets on a real shard. The first byte of each request selects how the
 //! test service handles it.
 
+mod abandoned;
 mod fairness;
 mod moving;
 mod plaintext;
@@ -36,6 +37,10 @@ pub(super) mod kind {
     pub(crate) const RELEASE: u8 = b'r';
     /// Echo once the test releases it, whether or not the server still accepts requests; pipelined.
     pub(crate) const HELD: u8 = b'o';
+    /// Echo, but admitted only once the test releases it. It is read-only if N is 0.
+    pub(crate) const WIDE: u8 = b'W';
+    /// Like [`HELD`], but cancelled when its connection closes.
+    pub(crate) const CANCELLABLE: u8 = b'C';
     pub(crate) const NO_REPLY: u8 = b'n';
     pub(crate) const CLOSE: u8 = b'c';
     /// Echo, then close.
@@ -47,6 +52,8 @@ pub(super) mod kind {
     pub(crate) const MUTE: u8 = b'm';
     /// Respond with the number of requests in flight when this one started.
     pub(crate) const COUNT: u8 = b'?';
+    /// Respond with the number of requests that wait for the test to release them.
+    pub(crate) const COUNT_HELD: u8 = b'#';
     /// Pipelined. Moves the connection to shard N. The third byte selects the response, which is an echo by
     /// default.
     pub(crate) const MOVE: u8 = b'>';
@@ -76,6 +83,8 @@ struct TestService {
     shard: u8,
     deferred: RefCell<Vec<(Responder, BytesMut)>>,
     in_progress: Rc<RefCell<u32>>,
+    /// Each held request has a reference.
+    held: Rc<()>,
     close_reason_sender: RefCell<Option<mpsc::Sender<String>>>,
     is_released: Arc<AtomicBool>,
     tls_config: Option<Arc<ServerConfig>>,
@@ -93,6 +102,17 @@ fn reply(payload: &[u8]) -> Outcome {
 }
 
 impl TestService {
+    fn echo_when_released(&self, frame: BytesMut) -> Pin<Box<dyn Future<Output = Outcome>>> {
+        let (is_released, held) = (self.is_released.clone(), self.held.clone());
+        Box::pin(async move {
+            while !is_released.load(Ordering::Acquire) {
+                sleep(Duration::from_millis(2)).await;
+            }
+            drop(held);
+            reply(&frame)
+        })
+    }
+
     fn echo_after(&self, frame: BytesMut) -> Call {
         let in_progress = self.in_progress.clone();
         *in_progress.borrow_mut() += 1;
@@ -132,6 +152,14 @@ impl Service for TestService {
         matches!(frame[0], kind::DELAYED | kind::DEFER | kind::RELEASE | kind::HELD | kind::MOVE)
     }
 
+    fn try_admit(&self, _: &mut TestConnection, frame: &[u8]) -> bool {
+        frame[0] != kind::WIDE || self.is_released.load(Ordering::Acquire)
+    }
+
+    fn is_read_only(&self, frame: &[u8]) -> bool {
+        frame == [kind::WIDE, 0]
+    }
+
     fn call(&self, client: &mut TestConnection, frame: BytesMut, slot: &Slot) -> Call {
         assert!(!client.is_in_transit, "a request was started on a shard that the connection has left");
         client.requests = client.requests.wrapping_add(1);
@@ -162,15 +190,9 @@ impl Service for TestService {
                 }
                 Call::Done(reply(&frame))
             }
-            kind::HELD => {
-                let is_released = self.is_released.clone();
-                Call::Later(Box::pin(async move {
-                    while !is_released.load(Ordering::Acquire) {
-                        sleep(Duration::from_millis(2)).await;
-                    }
-                    reply(&frame)
-                }))
-            }
+            kind::HELD => Call::Later(self.echo_when_released(frame)),
+            kind::CANCELLABLE => Call::Later(slot.cancel_on_close(self.echo_when_released(frame))),
+            kind::COUNT_HELD => Call::Done(reply(&[u8::try_from(Rc::strong_count(&self.held) - 1).unwrap()])),
             kind::NO_REPLY => Call::Done(Outcome::NoReply),
             kind::CLOSE => Call::Done(Outcome::Close(CloseReason::Service("asked to"))),
             kind::ABANDON => {

@@ -315,6 +315,11 @@ impl Transport {
         self.socket.has_nothing_to_read()
     }
 
+    /// Whether the peer has closed or reset the connection, even if input is still unread.
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        self.socket.is_closed_by_peer()
+    }
+
     /// A descriptor of the same socket, for another shard.
     pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
         self.socket.duplicate()
