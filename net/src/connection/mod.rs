@@ -207,7 +207,7 @@ pub trait Service: 'static {
         true
     }
 
-    /// Whether a request changes nothing. It is then skipped if its client leaves while it waits for
+    /// Whether a request is sent only for its response. It is then skipped if its client leaves while it waits for
     /// [`Service::try_admit`], so that clients that time out and retry do not lengthen the wait. Internal.
     #[doc(hidden)]
     fn is_read_only(&self, frame: &[u8]) -> bool {

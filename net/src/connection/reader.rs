@@ -141,13 +141,15 @@ impl<'a, S: Service> Reader<'a, S> {
         Ok(())
     }
 
-    /// Drops the waiting request if it only reads and its client has left. The requests behind it still run, because
-    /// a producer with acks=0 closes without waiting.
+    /// Drops the waiting request if it only reads and its client has closed at least its sending half. The requests
+    /// behind it still run, because a producer with acks=0 closes without waiting, but they get no response.
     fn skip_abandoned_request(&mut self) -> bool {
         let is_abandoned = |(frame, _): &mut (BytesMut, bool)| {
             self.service.is_read_only(frame) && self.socket.is_closed_by_peer()
         };
-        self.buffered_input.pending_frame.take_if(is_abandoned).is_some()
+        let is_skipped = self.buffered_input.pending_frame.take_if(is_abandoned).is_some();
+        self.shared.discards_responses.update(|discards| discards || is_skipped);
+        is_skipped
     }
 
     /// Polls until one receive succeeds, the connection must wait for memory, or it must close.

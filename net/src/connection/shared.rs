@@ -57,6 +57,8 @@ pub(super) struct Shared {
     pub(super) muted_until_ms: Cell<u64>,
     pub(super) last_activity_ms: Cell<u64>,
     pub(super) is_within_frame: Cell<bool>,
+    /// Set once a request was skipped, because the client would take the next response for that request's.
+    pub(super) discards_responses: Cell<bool>,
     /// Whether the client has yet to authenticate, and when the connection arrived on this shard.
     pub(super) is_unauthenticated: Cell<bool>,
     pub(super) adopted_at_ms: u64,
@@ -92,6 +94,7 @@ impl Shared {
             muted_until_ms: Cell::new(0),
             last_activity_ms: Cell::new(clock::monotonic_ms()),
             is_within_frame: Cell::new(false),
+            discards_responses: Cell::new(false),
             is_unauthenticated: Cell::new(false),
             adopted_at_ms: clock::monotonic_ms(),
             wakeup_timer_guard: RefCell::new(None),
@@ -141,6 +144,9 @@ impl Shared {
     }
 
     fn request_move(&self, shard: usize) {
+        if self.discards_responses.get() {
+            return;
+        }
         self.move_target.set(Some(shard));
         // The write side detects when all responses have been sent, which may already be the case.
         self.response_ready.notify();
@@ -168,6 +174,9 @@ impl Shared {
     /// Completes a request. Completing it again has no effect.
     fn complete(&self, sequence: u64, outcome: Outcome) {
         let response = match outcome {
+            Outcome::Reply(_) | Outcome::ReplyThenMute { .. } if self.discards_responses.get() => {
+                Response::Frame(super::ResponseFrame::Many(Vec::new()))
+            }
             Outcome::Reply(frame) => Response::Frame(frame),
             Outcome::ReplyThenMute { frame, mute_ms } => {
                 self.mute(mute_ms);

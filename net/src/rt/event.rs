@@ -184,6 +184,13 @@ impl<T> Drop for OneShotSender<T> {
     }
 }
 
+impl<T> Drop for OneShotReceiver<T> {
+    /// Forgets the waker, so that a late value does not wake a task that waits for something else by now.
+    fn drop(&mut self) {
+        drop(self.cell.replace(OneShot::Empty));
+    }
+}
+
 impl<T> Future for OneShotReceiver<T> {
     type Output = Option<T>;
 
@@ -204,6 +211,14 @@ impl<T> Future for OneShotReceiver<T> {
 mod tests {
     use super::*;
     use futures_lite::future::{block_on, poll_once, zip};
+
+    #[test]
+    fn a_dropped_receiver_leaves_no_waker() {
+        let (sender, mut receiver) = oneshot::<()>();
+        assert!(block_on(poll_once(&mut receiver)).is_none());
+        drop(receiver);
+        assert!(sender.is_closed() && matches!(*sender.cell.borrow(), OneShot::Empty));
+    }
 
     #[test]
     fn a_notification_before_the_wait_is_kept_and_counts_once() {

@@ -22,6 +22,19 @@ fn a_waiting_request_is_skipped_only_if_it_is_read_only_and_its_client_has_left(
 }
 
 #[test]
+fn a_half_closed_client_gets_no_response_in_place_of_a_skipped_one() {
+    let server = Server::start(ConnectionConfig::default());
+    let mut client = server.client();
+    [&b"e1"[..], &[kind::WIDE, 0], &[kind::MOVE, 0], b"e2"]
+        .iter()
+        .for_each(|request| send(&mut client, request));
+    client.shutdown(Shutdown::Write).unwrap();
+    let mut received = Vec::new();
+    client.read_to_end(&mut received).unwrap();
+    assert_eq!((received, server.stats().requests), (framed(b"e1").to_vec(), 3));
+}
+
+#[test]
 fn a_cancellable_request_ends_with_its_connection() {
     let server = Server::start(ConnectionConfig::default());
     let [cancelled, other, mut patient] = [kind::CANCELLABLE, kind::HELD, kind::CANCELLABLE].map(|kind| {
