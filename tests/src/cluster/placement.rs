@@ -78,8 +78,12 @@ impl Cluster {
     /// Returns the nodes of a partition as the first running node knows them, in ascending order.
     #[must_use]
     pub fn replicas(&self, topic: &str, partition: i32) -> Vec<i32> {
-        let view = self.view(self.running_ids()[0]).expect("the node responds");
-        let mut nodes = view.topics[topic][&partition].replicas.clone();
+        let mut view = None;
+        crate::process::eventually("the node responds to Metadata", FORMATION_TIMEOUT, || {
+            view = self.view(self.running_ids()[0]);
+            view.is_some()
+        });
+        let mut nodes = view.expect("the wait has ended").topics[topic][&partition].replicas.clone();
         nodes.sort_unstable();
         nodes
     }

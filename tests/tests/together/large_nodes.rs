@@ -19,6 +19,9 @@ use chronik_wal::records::{BatchBuilder, recompress};
 const SHARDS: i32 = 16;
 const MEMORY_MIB: u64 = 512;
 
+/// For a request that waits for the CPU time of all the others, of which a test beside others gets a small share.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// Sends one request with a batch for each topic, as the Java producer does.
 fn produce_together(connection: &mut Connection, partition: i32, batches: [(&str, BytesMut); 2]) {
     let [first, second] = batches.map(|(topic, batch)| produce_request(topic, partition, batch, -1));
@@ -103,8 +106,9 @@ fn batches_that_grow_in_a_conversion_stay_within_the_memory() {
     let (levels, caps) = Default::default();
     let small = recompress(&batch(&["x".repeat(900_000)]), Compression::Zstd, &levels, &caps).unwrap();
     let mut request = produce_request("t", 0, small, -1);
-    request.timeout_ms = 60_000;
-    let mut connections = Vec::from_iter((0..50).map(|_| broker.connect()));
+    request.timeout_ms = 2 * QUEUE_TIMEOUT.as_millis() as i32;
+    let connect = |_| Connection::try_open_with_timeout(&broker.address(), QUEUE_TIMEOUT).unwrap();
+    let mut connections = Vec::from_iter((0..50).map(connect));
     for connection in &mut connections {
         for _ in 0..8 {
             let header = connection.next_header(ApiKey::Produce, 9);
@@ -179,10 +183,8 @@ fn requests_with_very_many_elements_stay_within_the_memory() {
         let frame = request_frame(api, version, &body);
         std::thread::scope(|scope| {
             for _ in 0..16 {
-                // The last request waits for all the others.
-                let timeout = Duration::from_secs(120);
                 let (frame, mut connection) =
-                    (&frame, Connection::try_open_with_timeout(&broker.address(), timeout).unwrap());
+                    (&frame, Connection::try_open_with_timeout(&broker.address(), QUEUE_TIMEOUT).unwrap());
                 scope.spawn(move || {
                     connection.send_raw(frame).unwrap();
                     connection.receive().unwrap();

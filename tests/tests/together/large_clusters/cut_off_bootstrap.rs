@@ -23,7 +23,10 @@ fn commands_switch_from_a_bootstrap_node_that_is_cut_off() {
                 assert!(output.status.success(), "{line}: {text}");
                 return text;
             }
-            assert!(std::time::Instant::now() < deadline, "timed out: {line}: {text}");
+            assert!(
+                std::time::Instant::now() < deadline,
+                "timed out after {FORMATION_TIMEOUT:?}: {line}: {text}"
+            );
         }
     };
     cluster.wait("node 1 is fenced", FORMATION_TIMEOUT, |cluster| {

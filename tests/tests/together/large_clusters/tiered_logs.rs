@@ -402,17 +402,23 @@ fn check_that_consumers_avoid_node_5(replace_store: fn(&Path, &Path)) {
     cluster.wait("the store has its identity object", FORMATION_TIMEOUT, |_| identity().is_some());
     fs::remove_file(&link).unwrap();
     replace_store(&link, identity().unwrap().strip_prefix(&bucket).unwrap());
-    cluster.wait("another node leads", 2 * FORMATION_TIMEOUT, |cluster| {
-        cluster.agreed_leaders("t").is_some_and(|leaders| leaders[&0] != 5)
-    });
-    let leader = cluster.leader("t", 0);
     let topic = FetchTopic::default().with_topic(str_bytes("t").into());
     let request = FetchRequest::default().with_rack_id(str_bytes("c")).with_topics(vec![
         topic.with_partitions(vec![FetchPartition::default().with_partition_max_bytes(1_000)]),
     ]);
-    let response: FetchResponse = cluster.connect(leader).request(ApiKey::Fetch, 11, &request).unwrap();
-    let partition = &response.responses[0].partitions[0];
-    assert_eq!((partition.error_code, partition.preferred_read_replica.0), (0, -1));
+    // An election may also precede the failure. Without the failure, the consumer would be sent to node 5.
+    cluster.wait(
+        "another node leads, and serves the rack of node 5 itself",
+        2 * FORMATION_TIMEOUT,
+        |cluster| {
+            let Some(leader) = cluster.agreed_leaders("t").map(|leaders| leaders[&0]) else { return false };
+            let response: FetchResponse =
+                cluster.connect(leader).request(ApiKey::Fetch, 11, &request).unwrap();
+            let partition = &response.responses[0].partitions[0];
+            let is_in_sync = cluster.view(leader).is_some_and(|view| view.topics["t"][&0].isr.contains(&5));
+            leader != 5 && is_in_sync && (partition.error_code, partition.preferred_read_replica.0) == (0, -1)
+        },
+    );
 }
 
 #[test]
@@ -483,8 +489,12 @@ fn a_cut_off_leader_deletes_no_segment_by_a_local_retention_that_was_lifted() {
     let mut options = Options::five_nodes().with_proxies().kafka("log.retention.check.interval.ms", "200");
     options.settings.push(format!("store.url = {:?}\nstore.upload_interval_ms = 300", bucket.path()));
     let mut cluster = Cluster::start_with("tiered-outdated", options);
-    let status: serde_json::Value = cluster.run_command("cluster status --json").parse().unwrap();
-    let controller = status["metadata_leader"].as_i64().unwrap() as i32;
+    let mut controller = -1;
+    cluster.wait("the metadata quorum has a leader", FORMATION_TIMEOUT, |cluster| {
+        let status: serde_json::Value = cluster.run_command("cluster status --json").parse().unwrap();
+        controller = status["metadata_leader"].as_i64().unwrap_or(-1) as i32;
+        controller > 0
+    });
     let leader = controller % 5 + 1;
     cluster.create_on_nodes("t", &[&[leader]], &TIERED_TOPIC_CONFIGS);
     cluster.wait_healthy(FORMATION_TIMEOUT);
