@@ -214,6 +214,34 @@ fn an_unclean_election_recovers_only_partitions_without_a_majority() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
+fn the_output_of_an_unconfirmed_recovery_shows_which_node_is_behind() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("compared-nodes", Options::five_nodes());
+    cluster.create_on_nodes("orders", &[&[3, 4, 5]], &[]);
+    cluster.fill("orders", 0, 10, 100);
+    cluster.reassign("orders", &[3, 1, 4]);
+    cluster.wait("the move is complete", FORMATION_TIMEOUT, |cluster| {
+        cluster.replicas("orders", 0) == [1, 3, 4]
+    });
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.stop(4);
+    cluster.fill("orders", 0, 20, 100);
+    [1, 2, 3, 5].into_iter().for_each(|node| cluster.kill(node));
+
+    let [complete, behind] = [1, 4].map(|node| {
+        let mut command = Command::new(server_binary());
+        command.args(["cluster", "recover", "--unsafe", "--data-dir"]).arg(cluster.data_dir(node));
+        let text = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(text.contains("nothing was changed") && !text.contains("NOT IN SYNC"), "{text}");
+        let end = text.lines().find_map(|line| line.strip_prefix("orders-0: leader epoch ")).expect(&text);
+        let (epoch, offset) = end.split_once(", end offset ").unwrap();
+        [epoch, offset].map(|number| number.parse::<u64>().unwrap())
+    });
+    assert!(complete > behind && complete[1] >= 30 && behind[1] < 30, "{complete:?} and {behind:?}");
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn one_node_continues_alone_with_every_coordinator() {
     let _machine = lock::machine_shared();
     let mut cluster = start("majority-gone");

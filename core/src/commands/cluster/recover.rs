@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Failure, Outcome};
 use crate::config::cli::RecoverArgs;
-use crate::node::repair::recover::{RecoverySummary, plan};
+use crate::node::repair::recover::{LogEnd, RecoverySummary, plan};
 use crate::node::repair::{RepairError, lock};
 
 const STORE_NOTE: &str = "the node will only read the object store, because the original cluster may still need its \
@@ -25,8 +25,9 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let disk = OsDisk;
     let recovery = plan(&disk, &args.data_dir).map_err(rejected)?;
     // The warning always goes to standard error, even with --yes.
-    let lagging = recovery.lagging().to_vec();
-    let _ = write!(io::stderr(), "{}", warning(recovery.summary(), &lagging));
+    let (lagging, log_ends) = (recovery.lagging().to_vec(), recovery.log_ends().to_vec());
+    // The list can be long, so it precedes the warning.
+    let _ = write!(io::stderr(), "{}{}", list_log_ends(&log_ends), warning(recovery.summary(), &lagging));
     if let Some(wal_dir) = recovery.wal_dir() {
         let _ = writeln!(io::stderr(), "- The node's WAL in {} is rewritten too.", wal_dir.display());
     }
@@ -43,7 +44,16 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     }
     let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
     let summary = recovery.execute().map_err(rejected)?;
-    Ok(Outcome::success(summarize(&summary) + store_note, json(&summary, &lagging, !store_note.is_empty())))
+    let json = json(&summary, &lagging, &log_ends, !store_note.is_empty());
+    Ok(Outcome::success(summarize(&summary) + store_note, json))
+}
+
+/// Prints one line for each partition, so that the lists of two nodes can be compared with `diff`.
+fn list_log_ends(log_ends: &[LogEnd]) -> String {
+    let line = |LogEnd { partition, leader_epoch, end_offset }: &LogEnd| {
+        format!("{partition}: leader epoch {leader_epoch}, end offset {end_offset}\n")
+    };
+    log_ends.iter().map(line).collect()
 }
 
 /// Lists partitions with the name of each topic only once, as in `orders-0,2; users-1`.
@@ -70,7 +80,11 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
         others.join(", "),
         summary.kept
     );
-    text.push_str("- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n");
+    text.push_str(
+        "- A stopped node cannot tell whether its replicas are BEHIND. Run this command on each remaining node without \
+         confirming, and compare the lists above: the best copy has the highest leader epoch, and then the highest end \
+         offset.\n- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n",
+    );
     if !summary.elsewhere.is_empty() {
         let named = list_by_topic(&summary.elsewhere);
         text.push_str(&format!(
@@ -82,7 +96,7 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
     }
     if !lagging.is_empty() {
         text.push_str(&format!(
-            "- {} partition(s) were NOT IN SYNC on this node, for example because they were being moved here: {}. \
+            "- {} partition(s) were still being moved here or recovered, and may be NOT IN SYNC: {}. \
              Any number of their records may be missing, and another node may have them.\n",
             lagging.len(),
             list_by_topic(lagging)
@@ -117,7 +131,12 @@ fn summarize(summary: &RecoverySummary) -> String {
     )
 }
 
-fn json(summary: &RecoverySummary, lagging: &[String], is_store_read_only: bool) -> serde_json::Value {
+fn json(
+    summary: &RecoverySummary,
+    lagging: &[String],
+    log_ends: &[LogEnd],
+    is_store_read_only: bool,
+) -> serde_json::Value {
     json!({
         "node": summary.node.0,
         "cluster_id": summary.cluster_id,
@@ -126,6 +145,9 @@ fn json(summary: &RecoverySummary, lagging: &[String], is_store_read_only: bool)
         "store_read_only": is_store_read_only,
         "partitions_without_a_replica": summary.elsewhere,
         "partitions_not_in_sync": lagging,
+        "log_ends": Vec::from_iter(log_ends.iter().map(|end| {
+            json!({"partition": end.partition, "leader_epoch": end.leader_epoch, "end_offset": end.end_offset})
+        })),
         "damaged": summary.damaged.iter().map(|(partition, _)| partition).collect::<Vec<_>>(),
     })
 }
@@ -150,7 +172,7 @@ mod tests {
     #[test]
     fn warning_lists_everything_that_is_lost() {
         let text = warning(&summary_with_two_lost_nodes(), &["t-1".to_owned(), "t-2".to_owned()]);
-        assert!(text.contains("2 partition(s) were NOT IN SYNC") && text.contains("t-1,2."), "{text}");
+        assert!(text.contains("2 partition(s) were still being moved") && text.contains("t-1,2."), "{text}");
         for part in
             ["ALONE", "[2, 3] are abandoned", "LOST", "NO replica on this node", "t-4", "a flipped bit"]
         {

@@ -46,8 +46,19 @@ pub struct Recovery<'a> {
     identity: Identity,
     template: WalConfig,
     summary: RecoverySummary,
-    /// The kept partitions whose copy on this node was not in sync.
+    /// The kept partitions that were still being copied to this node.
     lagging: Vec<String>,
+    log_ends: Vec<LogEnd>,
+}
+
+/// Where a kept partition's log ends. The stored metadata has no current ISR, so only a comparison with the other nodes
+/// shows whether a replica is behind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LogEnd {
+    pub(crate) partition: String,
+    /// The term of the last entry.
+    pub(crate) leader_epoch: u64,
+    pub(crate) end_offset: i64,
 }
 
 /// A summary of what the recovery keeps and what it abandons.
@@ -97,7 +108,8 @@ pub(crate) fn plan_with<'a>(
         others: state.brokers().keys().copied().filter(|node| *node != identity.node).collect(),
         ..RecoverySummary::default()
     };
-    let mut recovery = Recovery { repair, data_dir, identity, template, summary, lagging: Vec::new() };
+    let (lagging, log_ends) = Default::default();
+    let mut recovery = Recovery { repair, data_dir, identity, template, summary, lagging, log_ends };
     let state = recovery.plan_partitions(state)?;
     recovery.plan_metadata(prefix, state);
     Ok(recovery)
@@ -110,9 +122,14 @@ impl Recovery<'_> {
         &self.summary
     }
 
-    /// Returns the kept partitions whose copy on this node was not in sync, according to the node's own metadata.
+    /// Returns the kept partitions that were still being copied to this node, according to the node's own metadata.
     pub(crate) fn lagging(&self) -> &[String] {
         &self.lagging
+    }
+
+    /// Returns the end of every kept partition's log.
+    pub(crate) fn log_ends(&self) -> &[LogEnd] {
+        &self.log_ends
     }
 
     /// Returns the location of the WAL that the recovery replaces, if it is outside the data directory.
@@ -177,10 +194,14 @@ impl Recovery<'_> {
                     }
                     continue;
                 }
-                let is_member = assigned.is_some_and(|replica| !partition.adding.contains(&replica));
-                if !is_member || !partition.in_sync.contains(&node) {
+                if assigned.is_none_or(|replica| partition.adding.contains(&replica)) {
                     self.lagging.push(partition_id.directory_name());
                 }
+                self.log_ends.push(LogEnd {
+                    partition: partition_id.directory_name(),
+                    leader_epoch: prefix.as_ref().map_or(0, |prefix| prefix.last_term().0),
+                    end_offset: prefix.as_ref().map_or(0, |prefix| prefix.next_offset.0),
+                });
                 for files in set_aside.iter().filter(|files| files.group == group) {
                     let reason = format!(
                         "it was being rebuilt; its earlier files stay in {}, where `log dump --records` reads them",

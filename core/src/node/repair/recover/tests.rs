@@ -123,7 +123,15 @@ fn a_node_that_knows_of_its_unregistration_keeps_its_replicas() {
 }
 
 #[test]
-fn copies_that_were_not_in_sync_are_reported() {
+fn the_end_of_every_kept_log_is_reported() {
+    let (disk, data) = (node_of_three(), Path::new(DATA));
+    let recovery = plan_with(&disk, data, load_identity(&disk, data, None).unwrap(), wal_config()).unwrap();
+    let end = |partition: &str| LogEnd { partition: partition.to_owned(), leader_epoch: 3, end_offset: 5 };
+    assert_eq!(recovery.log_ends(), [end("orders-0"), end("orders-1")]);
+}
+
+#[test]
+fn only_unfinished_copies_are_reported_as_not_in_sync() {
     let lagging = |disk: SimDisk| {
         let data = Path::new(DATA);
         let identity = load_identity(&disk, data, None).unwrap();
@@ -133,8 +141,8 @@ fn copies_that_were_not_in_sync_are_reported() {
 
     let id = Uuid::from_u128(5);
     let (leader, in_sync) = (NodeId(2), vec![NodeId(2), NodeId(3)]);
-    let isr_shrinks = Command::RecordLeader { id, partition: 0, term: Term(3), leader, in_sync };
-    assert_eq!(lagging(node_of_three_after(|_| Some(isr_shrinks))), ["orders-0"]);
+    let outdated_isr = Command::RecordLeader { id, partition: 0, term: Term(3), leader, in_sync };
+    assert!(lagging(node_of_three_after(|_| Some(outdated_isr))).is_empty());
 
     let move_here = |peer| {
         Some(Command::PlaceReplicas { id, partition: 2, replicas: vec![Replica { node: NODE, peer }] })
