@@ -26,11 +26,18 @@ pub(super) fn local_replicas(snapshot: &Snapshot) -> Vec<LocalReplica> {
     let partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
     let state = |partition: &PartitionView| LocalReplica {
         group: partition.group,
-        has_majority: 2 * partition.nodes().filter(|node| !snapshot.fenced.contains(node)).count()
-            > partition.nodes().count(),
+        has_majority: may_have_majority(partition, |node| !snapshot.fenced.contains(&node)),
         is_behind: is_behind(snapshot.node, partition),
     };
     partitions.filter(|partition| partition.replica_on(snapshot.node).is_some()).map(state).collect()
+}
+
+/// During a reassignment, the voters may be the earlier replicas, the target, or both.
+fn may_have_majority(partition: &PartitionView, is_up: impl Fn(NodeId) -> bool) -> bool {
+    [&[][..], &partition.adding, &partition.removing].iter().any(|excluded| {
+        let voters = || partition.replicas.iter().filter(|replica| !excluded.contains(replica));
+        2 * voters().filter(|replica| is_up(replica.node)).count() > voters().count()
+    })
 }
 
 /// Whether the node's replica is outside the ISR, or is still replacing a lost replica. A replica that a reassignment adds
@@ -130,5 +137,8 @@ mod tests {
             in_sync: [NodeId(1)].into(),
         };
         assert_eq!([1, 2, 3, 4].map(|node| is_behind(NodeId(node), &partition)), [false, true, true, false]);
+        for (up, expected) in [([1, 2], true), ([2, 3], true), ([3, 4], false)] {
+            assert_eq!(may_have_majority(&partition, |node| up.contains(&node.0)), expected, "{up:?}");
+        }
     }
 }
