@@ -100,7 +100,8 @@ impl PartitionRow {
             leader_id,
             leader_epoch: view.leader.map_or(-1, |leader| leader.epoch.0),
             replicas: nodes().map(|node| node.0).collect(),
-            in_sync: view.in_sync.iter().map(|node| node.0).collect(),
+            // Until a leader has reported, the view has only the stored ISR, which is that of the topic's creation.
+            in_sync: view.in_sync.iter().filter(|_| view.leader.is_some()).map(|node| node.0).collect(),
             offline: nodes().filter(|node| !is_up(snapshot, *node)).map(|node| node.0).collect(),
         }
     }

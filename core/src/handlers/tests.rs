@@ -174,6 +174,7 @@ fn behaviour_13_and_14_leaders_and_epochs_come_from_raft() {
     let leaderless = partitions(&fixture.metadata_reply(13, None)).remove(0);
     assert_eq!((leaderless.error_code, leaderless.leader_id, leaderless.leader_epoch), (5, -1, -1));
     assert_eq!(leaderless.replicas.as_slice(), [1, 2, 3], "replicas are listed even without a leader");
+    assert!(leaderless.in_sync.is_empty(), "only a leader knows the ISR");
     // Field report 001: the first replica in the assignment must not be reported as the leader.
     fixture.set_leader(1, 0, 7, 2);
     let with_leader = partitions(&fixture.metadata_reply(13, None)).remove(0);
