@@ -96,7 +96,7 @@ pub(super) fn check_partitions_are_mounted(
         return Ok(());
     }
     let reason = "it has no partitions, although this node has stored some in it. Mount its disk, or put the files back. If \
-                  they are lost, replace this node, or restore its data directory from a backup";
+                  they are lost, replace this node, or, if the cluster has no other, restore its data directory from a backup";
     Err(IdentityError::Io { what: "use", path: store.data_dir.clone(), source: io::Error::other(reason) })
 }
 

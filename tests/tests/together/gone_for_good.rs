@@ -234,7 +234,7 @@ fn the_output_of_an_unconfirmed_recovery_shows_which_node_is_behind() {
         let text = String::from_utf8(command.output().unwrap().stderr).unwrap();
         assert!(text.contains("nothing was changed") && !text.contains("NOT IN SYNC"), "{text}");
         let end = text.lines().find_map(|line| line.strip_prefix("orders-0: leader epoch ")).expect(&text);
-        let (epoch, offset) = end.split_once(", end offset ").unwrap();
+        let (epoch, offset) = end.split_once(", topic id ").unwrap().0.split_once(", offsets 0..").unwrap();
         [epoch, offset].map(|number| number.parse::<u64>().unwrap())
     });
     assert!(complete > behind && complete[1] >= 30 && behind[1] < 30, "{complete:?} and {behind:?}");

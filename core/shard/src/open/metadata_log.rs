@@ -38,8 +38,8 @@ impl MetadataLog {
     pub fn open(disk: &dyn Disk, params: &ShardParams, recovered: &mut Recovered) -> Result<Self, OpenError> {
         if let Some(reason) = recovered.damage.reason(RaftGroupId::METADATA) {
             return Err(OpenError::Metadata(format!(
-                "it is corrupt ({reason}); restore the data directory from a backup, or run `chronik-server \
-                 log repair`, which shows what would be lost"
+                "it is corrupt ({reason}); replace this node, or, if the cluster has no other, restore the data \
+                 directory from a backup or run `chronik-server log repair`, which shows what would be lost"
             )));
         }
         let Some(group) = recovered.groups.remove(&RaftGroupId::METADATA) else {

@@ -9,7 +9,8 @@ use serde_json::json;
 
 use super::{Failure, Outcome};
 use crate::config::cli::RecoverArgs;
-use crate::node::repair::recover::{LogEnd, RecoverySummary, plan};
+use crate::metadata::controller::uuid_base64;
+use crate::node::repair::recover::{KeptLog, KeptLogs, RecoverySummary, plan};
 use crate::node::repair::{RepairError, lock};
 
 const STORE_NOTE: &str = "the node will only read the object store, because the original cluster may still need its \
@@ -25,9 +26,9 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let disk = OsDisk;
     let recovery = plan(&disk, &args.data_dir).map_err(rejected)?;
     // The warning always goes to standard error, even with --yes.
-    let (lagging, log_ends) = (recovery.lagging().to_vec(), recovery.log_ends().to_vec());
+    let (lagging, logs) = (recovery.lagging().to_vec(), recovery.logs().clone());
     // The list can be long, so it precedes the warning.
-    let _ = write!(io::stderr(), "{}{}", list_log_ends(&log_ends), warning(recovery.summary(), &lagging));
+    let _ = write!(io::stderr(), "{}{}", list_logs(&logs), warning(recovery.summary(), &lagging));
     if let Some(wal_dir) = recovery.wal_dir() {
         let _ = writeln!(io::stderr(), "- The node's WAL in {} is rewritten too.", wal_dir.display());
     }
@@ -44,16 +45,21 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     }
     let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
     let summary = recovery.execute().map_err(rejected)?;
-    let json = json(&summary, &lagging, &log_ends, !store_note.is_empty());
+    let json = json(&summary, &lagging, &logs, !store_note.is_empty());
     Ok(Outcome::success(summarize(&summary) + store_note, json))
 }
 
 /// Prints one line for each partition, so that the lists of two nodes can be compared with `diff`.
-fn list_log_ends(log_ends: &[LogEnd]) -> String {
-    let line = |LogEnd { partition, leader_epoch, end_offset }: &LogEnd| {
-        format!("{partition}: leader epoch {leader_epoch}, end offset {end_offset}\n")
+fn list_logs(logs: &KeptLogs) -> String {
+    let line = |KeptLog { partition, topic_id, leader_epoch, offsets }: &KeptLog| {
+        format!(
+            "{partition}: leader epoch {leader_epoch}, offsets {offsets:?}, topic id {}\n",
+            uuid_base64(topic_id)
+        )
     };
-    log_ends.iter().map(line).collect()
+    let (term, index) = logs.metadata_end;
+    String::from_iter(logs.partitions.iter().map(line))
+        + &format!("metadata log: leader epoch {term}, last entry {index}\n")
 }
 
 /// Lists partitions with the name of each topic only once, as in `orders-0,2; users-1`.
@@ -73,7 +79,7 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
         "WARNING: node {node} is about to continue ALONE as cluster {}.\n- The nodes [{}] are abandoned. \
          Every record stored only on them is LOST, acknowledged or not.\n- Their data directories must \
          never be used again: nodes started with them would form a second cluster with the same id. Save \
-         the records that only they have (core/docs/gone-for-good.md), empty the directories, and add the \
+         the records that only they have (core/docs/gone-for-good.md), move the directories aside, and add the \
          nodes again as new nodes (cluster add).\n- {} partition(s) continue on this node with one replica \
          each; restore their replication factor with `topic alter NAME --replicas 3` once the nodes are added.\n",
         summary.cluster_id,
@@ -82,8 +88,8 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
     );
     text.push_str(
         "- A stopped node cannot tell whether its replicas are BEHIND. Run this command on each remaining node without \
-         confirming, and compare the lists above: the best copy has the highest leader epoch, and then the highest end \
-         offset.\n- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n",
+         confirming, and compare the lists above: the newest copy of a log has the highest leader epoch, and then ends \
+         last.\n- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n",
     );
     if !summary.elsewhere.is_empty() {
         let named = list_by_topic(&summary.elsewhere);
@@ -125,7 +131,7 @@ fn prompt_for_confirmation(summary: &RecoverySummary, input: &mut dyn BufRead) -
 
 fn summarize(summary: &RecoverySummary) -> String {
     format!(
-        "node {} is now the only node, with {} partition(s): start it, and empty the data directories of \
+        "node {} is now the only node, with {} partition(s): start it, and move aside the data directories of \
          the other nodes before they rejoin\n",
         summary.node, summary.kept
     )
@@ -134,7 +140,7 @@ fn summarize(summary: &RecoverySummary) -> String {
 fn json(
     summary: &RecoverySummary,
     lagging: &[String],
-    log_ends: &[LogEnd],
+    logs: &KeptLogs,
     is_store_read_only: bool,
 ) -> serde_json::Value {
     json!({
@@ -145,9 +151,13 @@ fn json(
         "store_read_only": is_store_read_only,
         "partitions_without_a_replica": summary.elsewhere,
         "partitions_not_in_sync": lagging,
-        "log_ends": Vec::from_iter(log_ends.iter().map(|end| {
-            json!({"partition": end.partition, "leader_epoch": end.leader_epoch, "end_offset": end.end_offset})
-        })),
+        "logs": Vec::from_iter(logs.partitions.iter().map(|log| json!({
+            "partition": log.partition,
+            "topic_id": uuid_base64(&log.topic_id),
+            "leader_epoch": log.leader_epoch,
+            "start_offset": log.offsets.start,
+            "end_offset": log.offsets.end,
+        }))),
         "damaged": summary.damaged.iter().map(|(partition, _)| partition).collect::<Vec<_>>(),
     })
 }

@@ -106,8 +106,8 @@ impl fmt::Display for Report {
             }
             false => writeln!(
                 f,
-                "Corrupt partitions: {count}. Either restore the data directory from a backup, or copy it \
-                 and then run this command again with --accept-loss to keep the data that survives."
+                "Corrupt partitions: {count}. Copy the data directory, and then run this command again with \
+                 --accept-loss to keep the data that survives. Restore a backup instead only if the cluster has no other node."
             ),
         }
     }

@@ -16,6 +16,7 @@
 //! partitions whose WAL is corrupt, it changes nothing else, so an interrupted recovery can be run again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
 
 use chronik_core_metadata::membership::BLIND_TERM_INCREASE;
@@ -48,17 +49,25 @@ pub struct Recovery<'a> {
     summary: RecoverySummary,
     /// The kept partitions that were still being copied to this node.
     lagging: Vec<String>,
-    log_ends: Vec<LogEnd>,
+    logs: KeptLogs,
 }
 
-/// Where a kept partition's log ends. The stored metadata has no current ISR, so only a comparison with the other nodes
+/// What the recovery keeps of each log. The stored metadata has no current ISR, so only a comparison with the other nodes
 /// shows whether a replica is behind.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LogEnd {
+pub(crate) struct KeptLogs {
+    /// The term and the index of the metadata log's last entry.
+    pub(crate) metadata_end: (Term, RaftIndex),
+    pub(crate) partitions: Vec<KeptLog>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KeptLog {
     pub(crate) partition: String,
+    pub(crate) topic_id: Uuid,
     /// The term of the last entry.
     pub(crate) leader_epoch: u64,
-    pub(crate) end_offset: i64,
+    pub(crate) offsets: Range<i64>,
 }
 
 /// A summary of what the recovery keeps and what it abandons.
@@ -108,8 +117,8 @@ pub(crate) fn plan_with<'a>(
         others: state.brokers().keys().copied().filter(|node| *node != identity.node).collect(),
         ..RecoverySummary::default()
     };
-    let (lagging, log_ends) = Default::default();
-    let mut recovery = Recovery { repair, data_dir, identity, template, summary, lagging, log_ends };
+    let logs = KeptLogs { metadata_end: (prefix.last_term(), prefix.last_index), partitions: Vec::new() };
+    let mut recovery = Recovery { repair, data_dir, identity, template, summary, lagging: Vec::new(), logs };
     let state = recovery.plan_partitions(state)?;
     recovery.plan_metadata(prefix, state);
     Ok(recovery)
@@ -127,9 +136,9 @@ impl Recovery<'_> {
         &self.lagging
     }
 
-    /// Returns the end of every kept partition's log.
-    pub(crate) fn log_ends(&self) -> &[LogEnd] {
-        &self.log_ends
+    /// Returns the extent of every log that is kept.
+    pub(crate) fn logs(&self) -> &KeptLogs {
+        &self.logs
     }
 
     /// Returns the location of the WAL that the recovery replaces, if it is outside the data directory.
@@ -187,6 +196,13 @@ impl Recovery<'_> {
                         state.begin_recovery(key, (node, None), term, vec![node], Default::default());
                     commands.iter().for_each(|command| apply(state, command));
                 };
+                for files in set_aside.iter().filter(|files| files.group == group) {
+                    let reason = format!(
+                        "it was being rebuilt; its earlier files stay in {}, where `log dump --records` reads them",
+                        files.path.display()
+                    );
+                    self.summary.damaged.push((partition_id.directory_name(), reason));
+                }
                 if local.is_none() {
                     self.summary.elsewhere.push(partition_id.directory_name());
                     if topic.is_internal() {
@@ -197,18 +213,12 @@ impl Recovery<'_> {
                 if assigned.is_none_or(|replica| partition.adding.contains(&replica)) {
                     self.lagging.push(partition_id.directory_name());
                 }
-                self.log_ends.push(LogEnd {
+                self.logs.partitions.push(KeptLog {
                     partition: partition_id.directory_name(),
+                    topic_id: topic.id,
                     leader_epoch: prefix.as_ref().map_or(0, |prefix| prefix.last_term().0),
-                    end_offset: prefix.as_ref().map_or(0, |prefix| prefix.next_offset.0),
+                    offsets: prefix.as_ref().map_or(0..0, ValidPrefix::offsets),
                 });
-                for files in set_aside.iter().filter(|files| files.group == group) {
-                    let reason = format!(
-                        "it was being rebuilt; its earlier files stay in {}, where `log dump --records` reads them",
-                        files.path.display()
-                    );
-                    self.summary.damaged.push((partition_id.directory_name(), reason));
-                }
                 let new_replica = Replica { node, peer: state.next_ids().1 };
                 assign_sole_replica(&mut state, topic.id, index, (new_replica, last));
                 self.summary.kept += 1;
@@ -235,10 +245,10 @@ impl Recovery<'_> {
         peer: PeerId,
     ) {
         if let Some(reason) = &prefix.corruption {
-            let (start, end) =
-                (prefix.tiered_start.unwrap_or(prefix.state.log_start.offset), prefix.next_offset);
-            let mut reason = format!("{reason}. It keeps offsets {start}..{}", end.max(start));
-            let lost = [prefix.recorded_log_start.0..start.0, end.0..prefix.highest_offset.0];
+            let kept = prefix.offsets();
+            let mut reason = format!("{reason}. It keeps offsets {kept:?}");
+            let lost =
+                [prefix.recorded_log_start.0..kept.start, prefix.next_offset.0..prefix.highest_offset.0];
             let lost = Vec::from_iter(
                 lost.iter().filter(|range| !range.is_empty()).map(|range| format!("{range:?}")),
             );
@@ -282,6 +292,11 @@ impl Recovery<'_> {
 }
 
 impl ValidPrefix {
+    fn offsets(&self) -> Range<i64> {
+        let start = self.tiered_start.unwrap_or(self.state.log_start.offset);
+        start.0..self.next_offset.max(start).0
+    }
+
     /// Returns the term of the last entry.
     fn last_term(&self) -> Term {
         let in_files = || self.files.as_ref().and_then(|files| files.end).map(|end| end.term);

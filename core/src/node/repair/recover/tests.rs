@@ -123,11 +123,13 @@ fn a_node_that_knows_of_its_unregistration_keeps_its_replicas() {
 }
 
 #[test]
-fn the_end_of_every_kept_log_is_reported() {
+fn the_extent_of_every_kept_log_is_reported() {
     let (disk, data) = (node_of_three(), Path::new(DATA));
     let recovery = plan_with(&disk, data, load_identity(&disk, data, None).unwrap(), wal_config()).unwrap();
-    let end = |partition: &str| LogEnd { partition: partition.to_owned(), leader_epoch: 3, end_offset: 5 };
-    assert_eq!(recovery.log_ends(), [end("orders-0"), end("orders-1")]);
+    let topic_id = Uuid::from_u128(5);
+    let log = |name: &str| KeptLog { partition: name.to_owned(), topic_id, leader_epoch: 3, offsets: 0..5 };
+    let partitions = vec![log("orders-0"), log("orders-1")];
+    assert_eq!(*recovery.logs(), KeptLogs { metadata_end: (Term(3), RaftIndex(2)), partitions });
 }
 
 #[test]
