@@ -9,7 +9,7 @@ use super::settings::Settings;
 use super::{Origin, ServerConfig, ServerConfigError};
 
 /// The keys whose absence causes no error elsewhere.
-const INDEPENDENT_KEYS: [&str; 13] = [
+const INDEPENDENT_KEYS: [&str; 15] = [
     "shards",
     "cores",
     "memory",
@@ -22,6 +22,8 @@ const INDEPENDENT_KEYS: [&str; 13] = [
     "bind.admin",
     "bind.console",
     "bind.registry",
+    "console.read_only",
+    "tls.links",
     "heartbeat_interval_ms",
 ];
 

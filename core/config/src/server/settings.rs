@@ -112,6 +112,11 @@ impl Settings {
             {
                 self.endpoint(key).map(drop)
             }
+            ["store", "upload_interval_ms"] if self.text("store.url").is_some_and(|url| !url.is_empty()) => {
+                self.upload_interval_ms().map(drop)
+            }
+            ["console", "read_only"] => self.keyword(key, security::values::BOOLEANS).map(drop),
+            ["listeners" | "tls" | "authorization", ..] => self.check_security_value(key),
             ["kafka", _, ..] => {
                 security::kafka::check(display_key(key), value, &self.subtable_names("listeners"))
                     .map(drop)

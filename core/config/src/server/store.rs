@@ -67,8 +67,10 @@ impl Settings {
             credentials,
             ca_file: non_empty_text("store.ca_file").map(expand_home),
         };
-        let upload_interval_ms =
-            self.number("store.upload_interval_ms", UPLOAD_INTERVAL_MS.0, UPLOAD_INTERVAL_MS.1)?;
-        Ok(Some(StoreConfig { settings, upload_interval_ms }))
+        Ok(Some(StoreConfig { settings, upload_interval_ms: self.upload_interval_ms()? }))
+    }
+
+    pub(super) fn upload_interval_ms(&self) -> Result<Option<u64>, ServerConfigError> {
+        self.number("store.upload_interval_ms", UPLOAD_INTERVAL_MS.0, UPLOAD_INTERVAL_MS.1)
     }
 }

@@ -314,6 +314,20 @@ fn the_errors_of_the_file_the_variables_and_the_flags_are_reported_together() {
 }
 
 #[test]
+fn values_that_are_invalid_alone_are_reported_beside_any_other_error() {
+    let file = "node_id = \"x\"\n[listeners.A]\nbind = \"a:1\"\nsecurity_protocol = \"TLS\"\nssl_client_auth = \"x\"\n\
+                sasl_mechanisms = [\"x\"]\n[tls]\nlinks = \"yes\"\n[console]\nread_only = \"x\"\n[authorization]\n\
+                super_users = [\"admin\"]\nenforce = \"x\"\n[store]\nurl = \"/store\"\nupload_interval_ms = \"x\"";
+    let errors = resolve_all(Some(("node.toml", file)), &BTreeMap::new(), &StartArgs::default()).unwrap_err();
+    let origins = Vec::from_iter(errors.iter().map(|error| error.origin.to_string()));
+    assert_eq!(
+        origins,
+        [1, 4, 5, 6, 8, 10, 12, 13, 16].map(|line| format!("node.toml:{line}")),
+        "{errors:?}"
+    );
+}
+
+#[test]
 fn an_error_in_the_timing_the_replication_or_an_address_hides_no_unrelated_one() {
     let timing = "election_timeout_ms = 5\nheartbeat_interval_ms = 900\n";
     for (rest, keys) in [

@@ -9,7 +9,7 @@ use chronik_security::tls::{ClientAuth, Passwords, TlsSettings};
 
 use super::files::{ConfiguredTlsFiles, TlsScope};
 use super::kafka::{ALLOW_EVERYONE_IF_NO_ACL, SUPER_USERS};
-use super::values::{BOOLEANS, PEER_TLS_MODES};
+use super::values::{BOOLEANS, CLIENT_AUTH, MECHANISMS, PEER_TLS_MODES, PROTOCOLS};
 use super::{AuthorizationConfig, LinksConfig, LinksMode, ListenerLimits, SecurityConfig};
 use crate::server::settings::{Settings, display_key};
 use crate::server::{DEFAULT_LISTENER, ServerConfigError};
@@ -104,6 +104,21 @@ impl Settings {
         };
         let client_auth = if files.trusted.is_some() { ClientAuth::Requested } else { ClientAuth::None };
         Ok(Some(TlsSettings { files, client_auth, ..self.tls_options(&[TlsScope::for_node()])? }))
+    }
+
+    /// Rejects a value that is invalid whatever the other settings are.
+    pub(in crate::server) fn check_security_value(&self, key: &str) -> Result<(), ServerConfigError> {
+        match key.split('.').collect::<Vec<_>>()[..] {
+            ["listeners", _, "security_protocol"] => self.keyword(key, PROTOCOLS).map(drop),
+            ["listeners", _, "ssl_client_auth"] => self.keyword(key, CLIENT_AUTH).map(drop),
+            ["listeners", _, "sasl_mechanisms"] => self.keywords(key, MECHANISMS).map(drop),
+            ["tls", "links"] => self.keyword(key, PEER_TLS_MODES).map(drop),
+            ["authorization", "super_users"] => self.super_users(key).map(drop),
+            ["authorization", "enforce" | "allow_everyone_if_no_acl_found"] => {
+                self.keyword(key, BOOLEANS).map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the ACL settings. Any key of `[authorization]`, or the authorizer class, enables ACLs.
