@@ -150,6 +150,9 @@ pub(crate) fn start_timeout(access: ConnectionSettings, timeout_secs: u64) -> (C
     (access, Deadline::after(timeout))
 }
 
+/// Interval at which [`wait_for_health`] says what it waits for.
+const WAIT_REPORT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(15);
+
 /// Runs `cluster health` until it succeeds or the timeout has passed, and prints the last result. Internal.
 #[doc(hidden)]
 #[must_use]
@@ -158,7 +161,7 @@ pub fn wait_for_health(args: &ClusterArgs) -> ExitCode {
         Ok(access) => start_timeout(access, args.timeout),
         Err(failure) => return print_outcome(args.client.json, Err(failure)),
     };
-    let mut previous = None;
+    let (mut previous, mut reported_at) = (None, None);
     loop {
         let result = execute(args, &access, deadline);
         // A check that the timeout has cut short says less than the one before it.
@@ -169,9 +172,13 @@ pub fn wait_for_health(args: &ClusterArgs) -> ExitCode {
         if is_final || !deadline.wait_for_next_poll() {
             return print_outcome(args.client.json, result);
         }
-        if previous.replace(result).is_none() {
-            print_progress("waiting until the cluster is healthy");
+        if reported_at.is_none_or(|at: std::time::Instant| at.elapsed() >= WAIT_REPORT_INTERVAL) {
+            let reason = result.as_ref().map_or_else(ToString::to_string, |outcome| outcome.text.clone());
+            let reason = Vec::from_iter(reason.lines().map(str::trim).take(3)).join(" ");
+            print_progress(&format!("waiting until the cluster is healthy; now: {reason}"));
+            reported_at = Some(std::time::Instant::now());
         }
+        previous = Some(result);
     }
 }
 
