@@ -14,6 +14,7 @@ use chronik_tests::{container, lock, paths};
 const CHECKS: &str = r#"
 until curl -sf 127.0.0.1:9090/api/v1/query --data-urlencode 'query=sum(up)' | grep -q ',"3"]'; do sleep 1; done
 curl -sf 127.0.0.1:9090/api/v1/rules | grep -q '"type":"alerting"'
+ssh root@kafka1 'grep -q corrected /etc/chronik/node.toml && [ "$(grep -c "chronik-server starts" "$MACHINE/journal")" = 1 ]'
 ssh root@kafka1 systemctl stop chronik
 chronik-server consume orders --from beginning --until-end --command-config billing.properties
 "#;
@@ -42,9 +43,14 @@ fn the_page_leads_from_the_package_to_three_secured_and_monitored_machines() {
     let prometheus = toolchain::prometheus("prometheus");
     let alias = format!("prometheus() {{ command {prometheus:?} \"$@\"; }}\n");
     let blocks = page.blocks("sh");
-    // A second paste of the installation must leave the running nodes alone.
+    // A second paste of the installation must install a corrected node file, and leave the running nodes alone.
+    let correction = "echo '# corrected' >>secured/node-1/node.toml\n";
     let installation = blocks.iter().find(|block| block.contains("dpkg --install")).unwrap();
-    fs::write(directory.join("script"), [&*alias, &blocks.concat(), installation, CHECKS].concat()).unwrap();
+    fs::write(
+        directory.join("script"),
+        [&*alias, &blocks.concat(), correction, installation, CHECKS].concat(),
+    )
+    .unwrap();
 
     let output = run(
         "install.md",
