@@ -148,6 +148,36 @@ fn a_filter_that_matches_no_test_fails() {
     }
 }
 
+/// Stands in for Cargo and the gate's other programs. The README's test command has a timeout, and exits with `STATUS`.
+const STAND_IN: &str = r#"#!/bin/sh
+echo "$CHRONIK_SERVER$CHRONIK_SEEDS$UPDATE_DOCS|$CHRONIK_TEST_PORTS" >>variables
+case "$*" in
+'test --workspace --locked --no-fail-fast') cat timed-out && exit "$STATUS" ;;
+--list) echo suite::slow ;;
+esac
+"#;
+
+#[test]
+fn the_gate_ignores_leftover_variables_and_fails_if_cargo_dies_after_a_timeout() {
+    let directory = paths::scratch("whole-gate");
+    let prepare = r#"cp -r "$0/.ci" . && mkdir -p bin tests target/clippy && echo "$2" >timed-out &&
+        for file in bin/cargo tests/run-ignored .ci/lint-scripts .ci/lint-dependencies; do
+            echo "$1" >$file && chmod +x $file
+        done"#;
+    let mut command = Command::new("sh");
+    command.args(["-c", prepare]).arg(paths::repository()).args([STAND_IN, TIMED_OUT]);
+    program::run("prepare", command.current_dir(&directory));
+    for (status, is_accepted) in [(101, true), (137, false)] {
+        let variables = "CHRONIK_SERVER=other CHRONIK_SEEDS=0 UPDATE_DOCS=1 CHRONIK_TEST_PORTS=kept";
+        let line = format!("PATH=$PWD/bin:$PATH CARGO_TARGET_DIR=target STATUS={status} {variables} .ci/run");
+        let output = Command::new("sh").args(["-c", &line]).current_dir(&directory).output().unwrap();
+        let is_flaky = String::from_utf8_lossy(&output.stdout).contains("FLAKY");
+        assert_eq!((output.status.success(), is_flaky), (is_accepted, is_accepted), "{output:?}");
+    }
+    let seen = fs::read_to_string(directory.path().join("variables")).unwrap();
+    assert_eq!(BTreeSet::from_iter(seen.lines()), ["|kept"].into());
+}
+
 const RELEASED_SOURCE: &str = "
 #[derive(Clone)]
 pub struct Closed { pub count: u32 }

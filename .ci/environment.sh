@@ -1,0 +1,13 @@
+# Sourced by the checks. Unsets the variables that would make the tests run another server, fewer cases or other seeds, so
+# that one which is left from debugging cannot change a result.
+# shellcheck shell=sh
+for name in $(env | sed -nE 's/^((CHRONIK|PROPTEST)_[A-Z0-9_]*|UPDATE_DOCS)=.*/\1/p'); do
+    case $name in
+    CHRONIK_SKIP_CLIENTS | CHRONIK_CLIENTS_DIR | CHRONIK_CLIENT_DEBUG | CHRONIK_KEEP_FAILED) ;;
+    CHRONIK_TEST_PORTS | CHRONIK_TEST_SCREENSHOTS) ;;
+    *)
+        echo "This check ignores $name." >&2
+        unset "$name"
+        ;;
+    esac
+done
