@@ -94,14 +94,15 @@ impl PartitionRow {
         };
         let leader_id = leader.filter(|_| error_code == NONE).map_or(-1, |leader| leader.node.0);
         let nodes = || view.nodes();
+        // Without a known leader, the view has only the stored ISR, which is that of the topic's creation.
+        let is_isr_known = view.leader.or(leader).is_some();
         Self {
             error_code,
             partition,
             leader_id,
             leader_epoch: view.leader.map_or(-1, |leader| leader.epoch.0),
             replicas: nodes().map(|node| node.0).collect(),
-            // Until a leader has reported, the view has only the stored ISR, which is that of the topic's creation.
-            in_sync: view.in_sync.iter().filter(|_| view.leader.is_some()).map(|node| node.0).collect(),
+            in_sync: view.in_sync.iter().filter(|_| is_isr_known).map(|node| node.0).collect(),
             offline: nodes().filter(|node| !is_up(snapshot, *node)).map(|node| node.0).collect(),
         }
     }
