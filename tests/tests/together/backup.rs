@@ -7,7 +7,12 @@ use std::time::Duration;
 use chronik_tests::broker::server_binary;
 use chronik_tests::documents::Page;
 use chronik_tests::process::{Process, eventually};
+use chronik_tests::records::now_ms;
+use chronik_tests::store::list_offset;
+use chronik_tests::topics::create;
+use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths};
+use chronik_wal::records::BatchBuilder;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const SERVER: &str = "chronik-server";
@@ -116,9 +121,21 @@ fn backups_are_taken_and_restored_as_the_page_shows() {
 
     let (start, preparation) = unsafe_recovery.split_last().unwrap();
     workdir.run(&preparation.join("\n"));
-    let mut node = [workdir.spawn(start, 1)];
+    let start = start.replace(" &", " --kafka-config log.retention.check.interval.ms=100");
+    let mut node = [workdir.spawn(&start, 1)];
     workdir.wait_healthy();
     workdir.run(&produce);
     assert_eq!(workdir.record_count(), 200);
+
+    // The node runs without its node file, which may have had an unlimited retention.
+    let mut connection = Connection::try_open_with_timeout("127.0.0.1:9092", TIMEOUT).unwrap();
+    for (topic, configs) in [("old", &[][..]), ("expiring", &[("retention.ms", "604800000")])] {
+        create(&mut connection, topic, 1, configs);
+        let mut builder = BatchBuilder::new();
+        builder.push(now_ms() - 30 * 86_400_000, None, Some(b"a month old"));
+        connection.produce(topic, 0, builder.build().unwrap()).unwrap();
+    }
+    eventually("retention has run", TIMEOUT, || list_offset(&mut connection, "expiring", 0, -2) == (0, 1));
+    assert_eq!([-2, -1].map(|time| list_offset(&mut connection, "old", 0, time)), [(0, 0), (0, 1)]);
     stop(&mut node);
 }

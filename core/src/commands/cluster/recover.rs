@@ -91,6 +91,10 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
          confirming, and compare the lists above: the newest copy of a log has the highest leader epoch, and then ends \
          last.\n- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n",
     );
+    text.push_str(
+        "- Start the node with its earlier settings, or with `--kafka-config log.retention.ms=-1`. They are not in the data \
+         directory, and the default retention DELETES records that are older than seven days.\n",
+    );
     if !summary.elsewhere.is_empty() {
         let named = list_by_topic(&summary.elsewhere);
         text.push_str(&format!(
@@ -183,6 +187,7 @@ mod tests {
     fn warning_lists_everything_that_is_lost() {
         let text = warning(&summary_with_two_lost_nodes(), &["t-1".to_owned(), "t-2".to_owned()]);
         assert!(text.contains("2 partition(s) were still being moved") && text.contains("t-1,2."), "{text}");
+        assert!(text.contains("--kafka-config log.retention.ms=-1"), "{text}");
         for part in
             ["ALONE", "[2, 3] are abandoned", "LOST", "NO replica on this node", "t-4", "a flipped bit"]
         {

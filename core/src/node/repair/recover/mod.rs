@@ -354,6 +354,9 @@ fn remove_other_nodes(state: &mut MetadataState, identity: &Identity) -> PeerId 
         apply(state, &Command::UnregisterBroker { node: other });
     }
     apply(state, &Command::CompleteMetadataPlacement { replicas });
+    if state.draining().contains(&node) {
+        apply(state, &Command::MarkDraining { node, draining: false });
+    }
     peer
 }
 

@@ -123,6 +123,13 @@ fn a_node_that_knows_of_its_unregistration_keeps_its_replicas() {
 }
 
 #[test]
+fn the_only_node_is_no_longer_drained() {
+    let disk = node_of_three_after(|_| Some(Command::MarkDraining { node: NODE, draining: true }));
+    run(&disk).unwrap();
+    assert!(metadata_of(&disk).1.draining().is_empty());
+}
+
+#[test]
 fn the_extent_of_every_kept_log_is_reported() {
     let (disk, data) = (node_of_three(), Path::new(DATA));
     let recovery = plan_with(&disk, data, load_identity(&disk, data, None).unwrap(), wal_config()).unwrap();
