@@ -92,8 +92,9 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
          last.\n- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n",
     );
     text.push_str(
-        "- Start the node with its earlier settings, or with `--kafka-config log.retention.ms=-1`. They are not in the data \
-         directory, and the default retention DELETES records that are older than seven days.\n",
+        "- If the other nodes still form a cluster, start this one WITHOUT its node file: with its peers and Raft port, it \
+         would take over empty nodes of that cluster, and their clients.\n- Without its node file, start it with \
+         `--kafka-config log.retention.ms=-1`, because the default retention DELETES records that are older than seven days.\n",
     );
     if !summary.elsewhere.is_empty() {
         let named = list_by_topic(&summary.elsewhere);
