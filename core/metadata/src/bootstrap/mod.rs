@@ -242,6 +242,20 @@ impl Bootstrap {
                 other.as_deref().unwrap_or("?"),
             )));
         }
+        // `cluster recover` keeps the cluster id. Only leaders count, because any other member may just be behind.
+        let led = || members.iter().filter(|(_, _, leader, node)| *leader == Some(*node));
+        for (_, quorum, _, node) in led() {
+            let is_disjoint =
+                |other: &MetadataReplicas| !other.replicas.iter().any(|one| quorum.replicas.contains(one));
+            if let Some((.., other)) =
+                led().find(|(_, replicas, _, other)| other != node && is_disjoint(replicas))
+            {
+                return Some(Decision::Obstructed(format!(
+                    "nodes {node} and {other} belong to two running clusters with the same id, as after `cluster recover \
+                     --unsafe`: stop the rescued copy or the abandoned nodes"
+                )));
+            }
+        }
         let own_replica = |replicas: &MetadataReplicas| {
             replicas.of_node(self.node).copied().filter(|own| own.directory == self.directory)
         };

@@ -149,6 +149,21 @@ fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
     );
 }
 
+#[test]
+fn a_node_joins_neither_a_cluster_nor_its_recovered_copy_while_both_have_a_leader() {
+    let quorum = |replicas| MetadataReplicas { replicas, ..Default::default() };
+    let original = quorum(initial_voters(&[(1, 1), (2, 2), (3, 3)]));
+    let copy = quorum(vec![MetadataReplica { peer: PeerId(9), ..original.replicas[0] }]);
+    for (replicas, leader, is_obstructed) in [(&copy, 1, true), (&copy, 3, false), (&original, 1, false)] {
+        let mut bootstrap = Bootstrap::new(NodeId(2), directory(22), nodes(&[1, 2, 3]));
+        deliver_status(&mut bootstrap, &member_status(1, replicas.clone(), Some(leader)), 0);
+        deliver_status(&mut bootstrap, &member_status(3, original.clone(), Some(3)), 0);
+        assert_eq!(matches!(bootstrap.decide(0), Decision::Obstructed(_)), is_obstructed);
+        bootstrap.on_unreachable(NodeId(1));
+        assert_eq!(bootstrap.decide(0), Decision::Register { through: NodeId(3) });
+    }
+}
+
 /// The leader joined after the other nodes had formed the cluster, so the peer list does not contain it. The
 /// node must contact it anyway, because the other members only redirect to the leader.
 #[test]
