@@ -214,20 +214,18 @@ fn listings_that_are_read_slowly_stay_within_the_memory_and_stop_no_consumer() {
         assert!(heap_mib <= 128, "the heap has {heap_mib} MiB");
     }
     drop(tools);
-    let metric = |name: &str, label: &str| -> u64 {
+    let metric = |prefix: &str| {
         let (_, text) = http::get(&broker.admin_address(), "/metrics").unwrap();
-        let rows =
-            text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name) && line.contains(label));
-        rows.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        http::series(&text, prefix).iter().sum::<f64>() as u64
     };
     eventually("only the consumer is connected", Duration::from_secs(120), || {
-        metric("chronik_connections", "") == 1
+        metric("chronik_connections ") == 1
     });
     let mut tool = Connection::try_open_with_timeout(&broker.address(), Duration::from_secs(120)).unwrap();
     tool.send_raw(&frame).unwrap();
     assert!(tool.receive().unwrap().len() > 7 << 20);
     // Two unread responses exhaust the budget, so the other tools were still waiting when they left.
-    let built = metric("chronik_requests_total", "DescribeConfigs");
+    let built = metric("chronik_requests_total{api=\"DescribeConfigs\"");
     assert!((1..10).contains(&built), "{built} responses were built");
 }
 
