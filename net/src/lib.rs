@@ -28,6 +28,8 @@ mod former;
 pub mod frame_reader;
 pub mod peer;
 pub mod rt;
+#[cfg(test)]
+mod test_process;
 
 pub use chronik_net_codec as codec;
 pub use chronik_net_codec::flexible;

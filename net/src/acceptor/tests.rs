@@ -3,39 +3,22 @@
 
 use std::io::Read;
 use std::net::TcpStream;
-use std::process::Command;
-use std::sync::atomic::AtomicU16;
 use std::time::Instant;
 
 use socket2::{Domain, Type};
 
 use super::*;
 use crate::rt::mailbox::{Unbound, mailbox};
+use crate::test_process::in_child;
 
 fn loopback_config(port: u16) -> ListenerConfig {
     ListenerConfig { name: "PLAINTEXT".to_owned(), address: SocketAddr::from(([127, 0, 0, 1], port)) }
 }
 
-/// Returns a free port below Linux's ephemeral port range. No other test can then be assigned the port while
-/// this test leaves it unbound between two steps.
-fn rebindable_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(30_000);
-    let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed)).take(2_000);
-    ports.find(|port| bind(&loopback_config(*port)).is_ok()).expect("a free port")
-}
-
-/// Binds a port that was just released, retrying while it is in use. A child process that another test spawns
-/// holds a copy of all sockets until it calls exec, so the port may stay in use briefly.
-fn rebind<T>(try_bind: impl Fn() -> Result<T, BindError>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
-        match try_bind() {
-            Err(BindError::InUse { .. }) if Instant::now() < deadline => {
-                thread::sleep(Duration::from_millis(1));
-            }
-            result => return result.expect("the port can be taken again"),
-        }
-    }
+/// Returns one of a hundred ports below Linux's ephemeral port range. The kernel cannot assign it to another test while this
+/// one leaves it unbound between two steps.
+fn rebindable_port(first: u16) -> u16 {
+    (first..first + 100).find(|port| bind(&loopback_config(*port)).is_ok()).expect("a free port")
 }
 
 fn mailboxes(count: usize) -> (Vec<Sender<Accepted>>, Vec<Unbound<Accepted>>) {
@@ -60,7 +43,10 @@ fn is_closed(mut client: TcpStream) -> bool {
 
 #[test]
 fn distributes_sockets_round_robin_with_their_listener_name() {
-    let first = bind(&loopback_config(rebindable_port())).unwrap();
+    if !in_child() {
+        return;
+    }
+    let first = bind(&loopback_config(rebindable_port(30_000))).unwrap();
     let second = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..loopback_config(0) }).unwrap();
     let (addresses, (senders, shards)) = ([first.address(), second.address()], mailboxes(2));
     let mut acceptor = Acceptor::start(vec![first, second], senders, ConnectionLimits::default()).unwrap();
@@ -77,7 +63,7 @@ fn distributes_sockets_round_robin_with_their_listener_name() {
     }
     acceptor.stop();
     assert!(TcpStream::connect(addresses[0]).is_err(), "the port is still open after stop");
-    rebind(|| bind(&loopback_config(addresses[0].port())));
+    bind(&loopback_config(addresses[0].port())).unwrap();
 }
 
 #[test]
@@ -152,9 +138,12 @@ fn a_port_in_use_is_rejected_in_one_line() {
 /// for an unused port and for one with lingering sockets from the previous run.
 #[test]
 fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
-    let port = rebindable_port();
+    if !in_child() {
+        return;
+    }
+    let port = rebindable_port(30_100);
     for _ in 0..2 {
-        let reserved = rebind(|| reserve(&loopback_config(port)));
+        let reserved = reserve(&loopback_config(port)).unwrap();
         let address = reserved.address();
         let rejected = TcpStream::connect(address).unwrap_err();
         assert_eq!(rejected.kind(), io::ErrorKind::ConnectionRefused);
@@ -195,18 +184,10 @@ fn ipv6_listens_for_both_families() {
     recv_accepted(&shards[0]);
 }
 
-const CHILD_PROCESS_ENV: &str = "CHRONIK_TEST_ACCEPTOR_CHILD";
-
 /// Runs in a child process, because the file descriptor limit is per process.
 #[test]
 fn acceptor_recovers_from_file_descriptor_exhaustion() {
-    if std::env::var_os(CHILD_PROCESS_ENV).is_none() {
-        let status = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "acceptor::tests::acceptor_recovers_from_file_descriptor_exhaustion"])
-            .env(CHILD_PROCESS_ENV, "1")
-            .status()
-            .unwrap();
-        assert!(status.success());
+    if !in_child() {
         return;
     }
     let listener = bind(&loopback_config(0)).unwrap();

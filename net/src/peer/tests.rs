@@ -363,6 +363,9 @@ fn a_hundred_thousand_frames_in_order() {
 
 #[test]
 fn stopped_node_is_detected_immediately_and_reconnected() {
+    if !crate::test_process::in_child() {
+        return;
+    }
     let one = Node::start(&identity(1), config());
     let two = Node::start(&identity(2), config());
     let address = two.address;

@@ -1,25 +1,8 @@
 //! Tests each check on its own. Tests that affect the whole process (seccomp, limits) re-run this test binary
 //! as a child process.
 
-use std::process::Command;
-
 use super::*;
-
-const CHILD: &str = "CHRONIK_TEST_PREFLIGHT_CHILD";
-
-fn in_child(test: &str) -> bool {
-    if std::env::var_os(CHILD).is_some() {
-        return true;
-    }
-    let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", &format!("rt::preflight::tests::{test}"), "--nocapture"])
-        .env(CHILD, "1")
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains("1 passed"), "{text}{:?}", output.stderr);
-    false
-}
+use crate::test_process::in_child;
 
 /// Makes `io_uring_setup` fail with `errno` in this process, as a container's seccomp profile does.
 fn forbid_io_uring(errno: i32) {
@@ -63,7 +46,7 @@ fn old_kernels_are_reported() {
 
 #[test]
 fn seccomp_that_forbids_io_uring_is_named() {
-    if in_child("seccomp_that_forbids_io_uring_is_named") {
+    if in_child() {
         forbid_io_uring(libc::EPERM);
         let error = check_machine(Runtime::Ring).unwrap_err();
         assert!(matches!(error, PreflightError::UringForbidden { .. }), "{error}");
@@ -75,7 +58,7 @@ fn seccomp_that_forbids_io_uring_is_named() {
 
 #[test]
 fn a_kernel_without_io_uring_is_named() {
-    if in_child("a_kernel_without_io_uring_is_named") {
+    if in_child() {
         forbid_io_uring(libc::ENOSYS);
         let error = check_io_uring().unwrap_err();
         assert!(matches!(error, PreflightError::UringMissing { .. }), "{error}");
@@ -84,7 +67,7 @@ fn a_kernel_without_io_uring_is_named() {
 
 #[test]
 fn low_limits_are_named() {
-    if in_child("low_limits_are_named") {
+    if in_child() {
         let low = |bytes| Rlimit { current: Some(bytes), maximum: Some(bytes) };
         setrlimit(Resource::Memlock, low(65_536)).unwrap();
         // The kernel ignores this limit for root, but glommio does not, so the check uses the limit.
@@ -94,7 +77,7 @@ fn low_limits_are_named() {
 
 #[test]
 fn the_soft_limit_of_files_is_raised() {
-    if in_child("the_soft_limit_of_files_is_raised") {
+    if in_child() {
         let hard = getrlimit(Resource::Nofile).maximum;
         setrlimit(Resource::Nofile, Rlimit { current: Some(64), maximum: hard }).unwrap();
         assert_eq!(raise_open_files(), hard.unwrap_or(u64::MAX));
