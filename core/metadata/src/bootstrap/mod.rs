@@ -31,6 +31,8 @@ use uuid::Uuid;
 use super::command::{MetadataReplica, uuid_text};
 use super::state::MetadataReplicas;
 
+mod lineages;
+
 /// Interval at which the other nodes are polled.
 pub const POLL_INTERVAL_MS: u64 = 200;
 
@@ -126,6 +128,8 @@ pub struct Bootstrap {
     discovered_nodes: BTreeSet<NodeId>,
     /// The latest status of each other node, and when it was received.
     statuses: BTreeMap<NodeId, (u64, NodeBootstrapStatus)>,
+    /// The peers that have been found unreachable at least once.
+    failed_peers: BTreeSet<NodeId>,
 }
 
 impl Bootstrap {
@@ -135,7 +139,8 @@ impl Bootstrap {
         peers.push(node);
         peers.sort_unstable();
         peers.dedup();
-        Self { node, directory, peers, discovered_nodes: BTreeSet::new(), statuses: BTreeMap::new() }
+        let (discovered_nodes, statuses, failed_peers) = Default::default();
+        Self { node, directory, peers, discovered_nodes, statuses, failed_peers }
     }
 
     /// Returns this node's status.
@@ -177,6 +182,14 @@ impl Bootstrap {
         self.statuses.contains_key(&node)
     }
 
+    /// Returns whether every configured peer has responded or has been found unreachable. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_tried_all_peers(&self) -> bool {
+        let is_tried = |peer: &NodeId| self.has_status_of(*peer) || self.failed_peers.contains(peer);
+        self.peers.iter().all(|peer| *peer == self.node || is_tried(peer))
+    }
+
     /// Records the status reported by another node.
     pub fn on_status(&mut self, from: NodeId, node_status: NodeBootstrapStatus, now_ms: u64) {
         // Ignore a status whose node id is not the sender's.
@@ -204,6 +217,7 @@ impl Bootstrap {
     /// Discards the status of an unreachable node, which may come back with a different directory.
     pub fn on_unreachable(&mut self, node: NodeId) {
         self.statuses.remove(&node);
+        self.failed_peers.extend(self.peers.iter().find(|peer| **peer == node));
     }
 
     /// Returns the next step.
@@ -222,7 +236,7 @@ impl Bootstrap {
 
     /// Returns the decision based on replies from cluster members, or `None` if no member has replied.
     fn decide_from_members(&self, statuses: &[&NodeBootstrapStatus]) -> Option<Decision> {
-        let members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = statuses
+        let mut members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = statuses
             .iter()
             .filter_map(|node_status| match &node_status.standing {
                 BootstrapStatus::Member { cluster_id, replicas, leader, .. } => {
@@ -242,17 +256,12 @@ impl Bootstrap {
                 other.as_deref().unwrap_or("?"),
             )));
         }
-        // `cluster recover` keeps the cluster id. Only leaders count, because any other member may just be behind.
-        let led = || members.iter().filter(|(_, _, leader, node)| *leader == Some(*node));
-        for (_, quorum, _, node) in led() {
-            let is_disjoint =
-                |other: &MetadataReplicas| !other.replicas.iter().any(|one| quorum.replicas.contains(one));
-            if let Some((.., other)) =
-                led().find(|(_, replicas, _, other)| other != node && is_disjoint(replicas))
-            {
+        match lineages::abandoned_nodes(statuses) {
+            Ok(abandoned) => members.retain(|(.., node)| !abandoned.contains(node)),
+            Err([node, other]) => {
                 return Some(Decision::Obstructed(format!(
                     "nodes {node} and {other} belong to two running clusters with the same id, as after `cluster recover \
-                     --unsafe`: stop the rescued copy or the abandoned nodes"
+                     --unsafe`: stop the rescued copy, or the nodes that were abandoned or removed"
                 )));
             }
         }

@@ -150,18 +150,48 @@ fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
 }
 
 #[test]
-fn a_node_joins_neither_a_cluster_nor_its_recovered_copy_while_both_have_a_leader() {
-    let quorum = |replicas| MetadataReplicas { replicas, ..Default::default() };
-    let original = quorum(initial_voters(&[(1, 1), (2, 2), (3, 3)]));
-    let copy = quorum(vec![MetadataReplica { peer: PeerId(9), ..original.replicas[0] }]);
-    for (replicas, leader, is_obstructed) in [(&copy, 1, true), (&copy, 3, false), (&original, 1, false)] {
-        let mut bootstrap = Bootstrap::new(NodeId(2), directory(22), nodes(&[1, 2, 3]));
-        deliver_status(&mut bootstrap, &member_status(1, replicas.clone(), Some(leader)), 0);
-        deliver_status(&mut bootstrap, &member_status(3, original.clone(), Some(3)), 0);
-        assert_eq!(matches!(bootstrap.decide(0), Decision::Obstructed(_)), is_obstructed);
+fn a_node_joins_a_recovered_node_only_if_no_other_cluster_with_its_id_may_be_in_use() {
+    let quorum = |replicas: &[_]| MetadataReplicas { replicas: replicas.to_vec(), ..Default::default() };
+    let five = initial_voters(&[(1, 1), (2, 2), (3, 3), (4, 4), (5, 5)]);
+    let recovered = |node: usize| quorum(&[MetadataReplica { peer: PeerId(9), ..five[node - 1] }]);
+    let (original, without_1) = (quorum(&five), quorum(&five[1..]));
+    // The quorum of the other nodes, those that run, their leader, and the node to register through.
+    for (others, running, leader, through) in [
+        (&original, &[3][..], None, Some(1)),
+        (&original, &[3, 4], Some(5), Some(1)),
+        (&original, &[3], Some(3), None),
+        (&original, &[3, 4, 5], None, None),
+        (&without_1, &[3], None, None),
+        (&recovered(3), &[3], None, None),
+        // Node 3 is replaying the metadata log, and has not reached its own admission.
+        (&quorum(&five[3..]), &[3], None, Some(1)),
+    ] {
+        let mut bootstrap = Bootstrap::new(NodeId(2), directory(22), nodes(&[1, 2, 3, 4, 5]));
+        deliver_status(&mut bootstrap, &member_status(1, recovered(1), Some(1)), 0);
+        for node in running {
+            deliver_status(&mut bootstrap, &member_status(*node, others.clone(), leader), 0);
+        }
+        match (bootstrap.decide(0), through) {
+            (Decision::Obstructed(_), None) => {}
+            (decision, _) => assert_eq!(
+                Some(decision),
+                through.map(|node| Decision::Register { through: NodeId(node) }),
+                "{others:?} {running:?}"
+            ),
+        }
         bootstrap.on_unreachable(NodeId(1));
         assert_eq!(bootstrap.decide(0), Decision::Register { through: NodeId(3) });
     }
+}
+
+#[test]
+fn a_peer_is_tried_once_it_has_responded_or_was_unreachable() {
+    let mut bootstrap = fresh_node(1, &[2, 3]);
+    deliver_status(&mut bootstrap, &fresh_node(2, &[1, 3]).own_status(0), 0);
+    bootstrap.on_unreachable(NodeId(4));
+    assert!(!bootstrap.has_tried_all_peers());
+    bootstrap.on_unreachable(NodeId(3));
+    assert!(bootstrap.has_tried_all_peers());
 }
 
 /// The leader joined after the other nodes had formed the cluster, so the peer list does not contain it. The

@@ -26,18 +26,24 @@ use crate::open::OpenError;
 /// Delay before the other nodes are polled again after this node has learned something new.
 const REPOLL_DELAY_MS: u64 = 20;
 
-/// The wait before a new cluster is formed, in which the members of an existing one can connect (core/docs/safety.md,
+/// The wait before a cluster is formed or joined, in which the members of another one can connect (core/docs/safety.md,
 /// rule 18).
 #[derive(Debug, Default)]
 pub(crate) struct FormationDelay {
     pub(crate) length_ms: u64,
     /// Set when the node could first have formed a cluster.
     end_ms: Option<u64>,
+    /// Set when the node could first have joined one.
+    join_end_ms: Option<u64>,
 }
 
 impl FormationDelay {
     fn has_ended(&mut self, now_ms: u64) -> bool {
         now_ms >= *self.end_ms.get_or_insert(now_ms + self.length_ms)
+    }
+
+    fn has_ended_for_joining(&mut self, now_ms: u64) -> bool {
+        now_ms >= *self.join_end_ms.get_or_insert(now_ms + self.length_ms)
     }
 }
 
@@ -90,7 +96,16 @@ impl ControllerHost {
         let Some(bootstrap) = &self.bootstrap else { return };
         let created = match bootstrap.decide(now_ms) {
             Decision::Wait(reason) => return self.report_join_status(context, &reason, false),
-            Decision::Obstructed(reason) => return self.report_join_status(context, &reason, true),
+            Decision::Obstructed(reason) => {
+                self.forwards.set_leader_hint(None);
+                return self.report_join_status(context, &reason, true);
+            }
+            Decision::Register { .. }
+                if !self.formation_delay.has_ended_for_joining(now_ms)
+                    && !bootstrap.has_tried_all_peers() =>
+            {
+                return self.report_join_status(context, "this node is connecting to its peers", false);
+            }
             Decision::Register { through } => {
                 self.forwards.set_leader_hint(Some(through));
                 match self.registration.refusal.clone() {

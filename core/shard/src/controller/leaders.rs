@@ -11,7 +11,8 @@
 //! kept, up to a limit, until the topic appears.
 //!
 //! Shard 0 only. Invariants: an event from an older term changes nothing; a leader is never forgotten, although it may
-//! resign (`resignations.rs`).
+//! resign (`resignations.rs`). A node that is known not to be registered therefore gets no announcement: it may join another
+//! cluster with the same partitions, whose terms are lower (core/docs/safety.md, rule 18).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +53,8 @@ pub struct KnownLeaders {
     /// Events of partitions that are not known yet.
     pending: BTreeMap<(Uuid, i32), LeaderEvent>,
     announced_all_at_ms: Option<u64>,
+    /// The connected nodes that have missed an announcement because they were not registered.
+    skipped_nodes: BTreeSet<NodeId>,
     /// When each node last announced its leaders.
     last_announcement_ms: BTreeMap<NodeId, u64>,
     /// The time since which each unreachable broker has been down.
@@ -215,6 +218,10 @@ impl ControllerHost {
     }
 
     fn announce_to(&mut self, context: &mut ShardContext, node: NodeId, events: &[LeaderEvent]) {
+        if self.is_unregistered_node(context, node) {
+            self.leaders.skipped_nodes.insert(node);
+            return;
+        }
         // An empty list is sent too, to show that this node is alive.
         let chunks = events.chunks(EVENTS_PER_MESSAGE_MAX).chain(events.is_empty().then_some(events));
         let is_older = context.has_protocol_version_below(node, RECOVERY_FROM);
@@ -223,6 +230,12 @@ impl ControllerHost {
                 chunk.iter().filter(|event| !(is_older && is_resignation(event))).cloned().collect();
             context.outputs.peer.push(PeerOut { node, message: PeerMessage::Leaders(readable) });
         }
+    }
+
+    /// Returns whether a node is known not to be registered. Without an active controller, a registration may have been missed.
+    fn is_unregistered_node(&self, context: &ShardContext, node: NodeId) -> bool {
+        !self.state.brokers().contains_key(&node)
+            && (self.state.metadata_replicas().replicas.len() == 1 || self.can_reach_controller(context))
     }
 
     fn announce_all_to(&mut self, context: &mut ShardContext, nodes: &[NodeId]) {
@@ -324,8 +337,15 @@ impl ControllerHost {
             }
         }
         self.builder.set_reached_by_others(reached_by_others);
-        if due {
-            self.announce_all_to(context, &nodes);
+        let mut recipients = nodes;
+        recipients.retain(|node| {
+            due || self.leaders.skipped_nodes.contains(node) && !self.is_unregistered_node(context, *node)
+        });
+        self.leaders
+            .skipped_nodes
+            .retain(|node| context.nodes_up.contains(node) && !recipients.contains(node));
+        if !recipients.is_empty() {
+            self.announce_all_to(context, &recipients);
         }
     }
 

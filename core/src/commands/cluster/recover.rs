@@ -92,8 +92,8 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
          last.\n- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n",
     );
     text.push_str(
-        "- If the other nodes still form a cluster, start this one WITHOUT its node file: with its peers and Raft port, it \
-         would take over empty nodes of that cluster, and their clients.\n- Without its node file, start it with \
+        "- If the other nodes still form a cluster, start this one WITHOUT its node file: on its Raft port, it \
+         keeps empty nodes from joining that cluster.\n- Without its node file, start it with \
          `--kafka-config log.retention.ms=-1`, because the default retention DELETES records that are older than seven days.\n",
     );
     if !summary.elsewhere.is_empty() {
@@ -137,7 +137,7 @@ fn prompt_for_confirmation(summary: &RecoverySummary, input: &mut dyn BufRead) -
 fn summarize(summary: &RecoverySummary) -> String {
     format!(
         "node {} is now the only node, with {} partition(s): start it, and move aside the data directories of \
-         the other nodes before they rejoin\n",
+         the other nodes before they rejoin; their `peers` must list this node\n",
         summary.node, summary.kept
     )
 }

@@ -12,6 +12,7 @@ mod late_mounts;
 mod recovered_transactions;
 mod recoveries;
 mod repairs;
+mod rescued_copies;
 mod saturation;
 mod tiered_logs;
 

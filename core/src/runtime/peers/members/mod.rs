@@ -53,12 +53,18 @@ impl Addresses {
 
 /// Returns the addresses of the other nodes. The address in the metadata takes precedence. A peer connection
 /// falls back to the address in the node file (core/docs/safety.md, rule 18).
+///
+/// A node that has removed all others does not dial those of its node file. After `cluster recover`, they may still form the
+/// original cluster, and one of them may have an empty data directory.
 pub(crate) fn known_addresses(
     local_node: NodeId,
     configured: &BTreeMap<NodeId, Endpoint>,
     snapshot: &Snapshot,
 ) -> BTreeMap<NodeId, Arc<str>> {
-    let others = known_endpoints(configured, snapshot).into_iter().filter(|(node, _)| *node != local_node);
+    let is_last_node = snapshot.brokers.keys().eq([&local_node]) && !snapshot.departures.removed.is_empty();
+    let no_peers = BTreeMap::new();
+    let endpoints = known_endpoints(if is_last_node { &no_peers } else { configured }, snapshot);
+    let others = endpoints.into_iter().filter(|(node, _)| *node != local_node);
     others.map(|(node, endpoint)| (node, address(endpoint).into())).collect()
 }
 

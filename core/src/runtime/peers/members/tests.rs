@@ -50,6 +50,16 @@ fn metadata_addresses_override_the_node_file() {
 }
 
 #[test]
+fn a_node_that_has_removed_all_others_dials_only_joining_nodes() {
+    let mut snapshot = snapshot(Some("c"), &[(1, None)]);
+    assert_eq!(known_addresses(NodeId(1), &configured(), &snapshot).len(), 2);
+    let removed = [Uuid::from_u128(2), Uuid::from_u128(3)].into();
+    snapshot.departures = Arc::new(RemovedNodes { removed, ..RemovedNodes::default() });
+    snapshot.guests = Arc::new([(NodeId(3), endpoint("joining", 3))].into());
+    assert_eq!(text(&known_addresses(NodeId(1), &configured(), &snapshot)), [(3, "joining:3")]);
+}
+
+#[test]
 fn unknown_nodes_are_accepted_until_a_cluster_has_formed() {
     let before = members(&configured(), &snapshot(None, &[]), Uuid::nil());
     assert!(before.admits_strangers);
