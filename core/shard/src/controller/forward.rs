@@ -294,7 +294,10 @@ impl ControllerHost {
                     return;
                 }
                 forward.stage = Stage::Waiting;
-                self.forwards.leader_hint = leader;
+                // A node without metadata may have withdrawn from this cluster since it sent the request.
+                if self.bootstrap.is_none() || self.forwards.leader_hint.is_some() {
+                    self.forwards.leader_hint = leader;
+                }
                 // An immediate retry would go to the same node, before either node has learned of the new
                 // leader.
                 self.schedule_periodic_tasks(context, RETRY_MS);
