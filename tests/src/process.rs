@@ -30,7 +30,9 @@ pub fn free_port() -> u16 {
     for _ in 0..count {
         let step = NEXT_PORT.fetch_add(1, Ordering::Relaxed) % count;
         let port = first + (start + step) % count;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        if let Ok(probe) = TcpListener::bind(("127.0.0.1", port)) {
+            // A child that another thread is spawning may hold a copy of the socket, which must not go on listening.
+            rustix::net::shutdown(probe, rustix::net::Shutdown::Both).expect("a listener can be shut down");
             return port;
         }
     }

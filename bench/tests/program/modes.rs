@@ -148,7 +148,8 @@ fn round_trip_mode_passes_validation() {
             assert!(report["messages"].as_u64() > Some(0), "{report}");
             assert_eq!(report["validation"]["lost"], 0);
             // Warm-up messages were received too, and no other records were mistaken for this client's.
-            assert!(report["validation"]["checked"].as_u64() > report["messages"].as_u64(), "{report}");
+            let measured = report["latency"]["count"].as_u64().unwrap();
+            assert!(report["validation"]["checked"].as_u64() > Some(measured), "{report}");
         }
     }
 }
@@ -232,7 +233,12 @@ fn scenario_executes_its_runs_in_order() {
 
 #[test]
 fn serves_prometheus_metrics_during_the_run() {
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    // The kernel assigns the port to no other socket while this one is bound, and the program can still listen on it.
+    let holder =
+        rustix::net::socket(rustix::net::AddressFamily::INET, rustix::net::SocketType::STREAM, None).unwrap();
+    rustix::net::sockopt::set_socket_reuseaddr(&holder, true).unwrap();
+    rustix::net::bind(&holder, &std::net::SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+    let port = std::net::SocketAddr::try_from(rustix::net::getsockname(&holder).unwrap()).unwrap().port();
     let cluster = cluster("t", 1);
     let mut run = Command::new(env!("CARGO_BIN_EXE_chronik-bench"))
         .args(["-b", &cluster.bootstrap_servers(), "-t", "t", "-c", "4", "-w", "0", "-d", "60s"])

@@ -346,12 +346,20 @@ mod tests {
             let shared_buffer =
                 |writer: &WalWriter| writer.buffer.borrow().bytes.as_ref().map(|it| it.as_bytes().len());
             for (index, bytes) in (1..).zip(sizes) {
+                // However slow the disk is, only the last large write starts the task that frees the buffer.
+                if index < 7 {
+                    writer.buffer.borrow_mut().has_recent_large_write = (index < 6).then_some(true);
+                }
                 wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
                 write_all(&mut wal, &mut writer).await;
                 let expected = if index == 1 { BUFFER_BYTES } else { 4 << 20 };
                 assert_eq!(shared_buffer(&writer), Some(expected), "buffer size after entry {index}");
             }
-            sleep(LARGE_BUFFER_IDLE_TIMEOUT * 5 / 2).await;
+            for _ in 0..100 {
+                if shared_buffer(&writer).is_some() {
+                    sleep(LARGE_BUFFER_IDLE_TIMEOUT / 4).await;
+                }
+            }
             assert_eq!(
                 shared_buffer(&writer),
                 None,

@@ -43,8 +43,11 @@ fn free_port() -> u16 {
     let start = u16::try_from(u64::from(std::process::id()) * 97 % u64::from(count)).unwrap();
     let ports =
         (0..count).map(|_| PORTS.start + (start + NEXT_PORT.fetch_add(1, Ordering::Relaxed) % count) % count);
-    let mut free = ports.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    free.next().expect("a free port")
+    let mut free = ports.filter_map(|port| Some((port, TcpListener::bind(("127.0.0.1", port)).ok()?)));
+    let (port, probe) = free.next().expect("a free port");
+    // A child that another thread is spawning may hold a copy of the socket, which must not go on listening.
+    rustix::net::shutdown(probe, rustix::net::Shutdown::Both).unwrap();
+    port
 }
 
 impl Nodes {

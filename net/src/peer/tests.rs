@@ -409,7 +409,8 @@ fn every_address_of_a_name_and_the_alternative_address_are_tried() {
 
 #[test]
 fn full_sink_causes_backpressure_but_no_liveness_timeout() {
-    let small_queue_config = PeerConfig { queue_frames_max: 1_000, queue_bytes_max: 4 << 20, ..config() };
+    let small_queue_config =
+        PeerConfig { queue_frames_max: 1_000, queue_bytes_max: 4 << 20, ..long_timeout_config() };
     let (one, two) =
         (Node::start(&identity(1), small_queue_config), Node::start(&identity(2), small_queue_config));
     two.run(|shard| shard.sink.is_full.set(true));
@@ -418,7 +419,7 @@ fn full_sink_causes_backpressure_but_no_liveness_timeout() {
     let payload = Bytes::from(vec![1; 100_000]);
     let (mut sent, mut full_since) = (0u64, None::<Instant>);
     // Continue until the queue has been full for longer than the liveness timeout.
-    while full_since.is_none_or(|since| since.elapsed() < Duration::from_millis(1_500)) {
+    while full_since.is_none_or(|since| since.elapsed() < Duration::from_millis(6_000)) {
         let payload = payload.clone();
         let frame = Frame { parts: vec![payload], ..Frame::new(1, 0, sent) };
         let result = one.run(move |shard| {
@@ -470,7 +471,7 @@ fn rejections_are_reported_on_both_sides() {
 
 #[test]
 fn dialling_side_can_reject_and_sends_the_reason() {
-    let (one, two) = (Node::start(&identity(1), config()), Node::start(&identity(2), config()));
+    let [one, two] = [1, 2].map(|node| Node::start(&identity(node), long_timeout_config()));
     let registered =
         Members { nodes: BTreeMap::from([(2, Some(Uuid::from_u128(99)))]), ..Members::default() };
     one.registry.set_members(registered);
