@@ -11,3 +11,6 @@ for name in $(env | sed -nE 's/^((CHRONIK|PROPTEST)_[A-Z0-9_]*|UPDATE_DOCS)=.*/\
         ;;
     esac
 done
+# The checks read the output of Cargo and of the tests.
+unset RUST_TEST_NOCAPTURE
+export CARGO_TERM_QUIET=false CARGO_TERM_COLOR=never

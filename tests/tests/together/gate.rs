@@ -94,6 +94,8 @@ fn a_failed_test_is_repeated_only_if_every_failure_is_a_timeout() {
         ("a unit test", TIMED_OUT.replace("tests/together/main.rs", "unittests src/lib.rs")),
         ("a program that crashed", format!("{TIMED_OUT}error: test failed, to rerun pass `--lib`\n")),
         ("a test without output", format!("{TIMED_OUT}test suite::silent ... FAILED\n")),
+        ("a failure in another format", TIMED_OUT.replace("test suite::slow ...", "suite::slow ---")),
+        ("an error of Cargo", format!("{TIMED_OUT}error: failed to write a file\n")),
         ("no failed test", String::new()),
     ] {
         assert!(repeated(&log).is_none(), "{case}");
