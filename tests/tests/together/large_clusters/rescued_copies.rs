@@ -65,3 +65,25 @@ fn a_recovered_node_dials_no_peer_and_is_joined_beside_an_abandoned_node() {
         cluster.view(2).and_then(|view| view.leaders("t")).is_some_and(|leaders| leaders[&0] == 5)
     });
 }
+
+/// The metadata that the empty node copies begins with the recovery, in which it was the only node.
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_recovered_node_can_be_replaced_once_its_cluster_has_grown_again() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("recovered-and-replaced");
+    (1..=5).for_each(|node| cluster.kill(node));
+    recover_and_start(&mut cluster, 5);
+    for node in 1..=4 {
+        cluster.wipe(node);
+        cluster.restart(node);
+    }
+    cluster.create_on_nodes("t", &[&[5, 1, 3]], &[]);
+    cluster.fill("t", 0, 3, 10);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.kill(5);
+    cluster.wipe(5);
+    cluster.restart(5);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 3);
+}

@@ -23,9 +23,19 @@ pub(crate) struct Addresses {
     /// not registered yet or have changed address. An advertised address is used until a connection to it
     /// fails.
     advertised: BTreeMap<NodeId, Arc<str>>,
+    dials_configured_peers: bool,
 }
 
 impl Addresses {
+    /// Returns whether to dial the peers of the node file. A node that starts as the last of its cluster does not, until another
+    /// joins: after `cluster recover` they may still form the original cluster, and one may have an empty data directory. A node
+    /// that only passes through such metadata while it catches up must keep its connections.
+    pub(crate) fn should_dial_configured_peers(&mut self, snapshot: &Snapshot) -> bool {
+        let is_last = snapshot.brokers.keys().eq([&snapshot.node]) && !snapshot.departures.removed.is_empty();
+        self.dials_configured_peers |= !is_last;
+        self.dials_configured_peers
+    }
+
     /// Applies the addresses from the metadata. An address that changed in the metadata replaces the one
     /// advertised earlier.
     pub(crate) fn update_from_metadata(&mut self, known: BTreeMap<NodeId, Arc<str>>) {
@@ -53,18 +63,12 @@ impl Addresses {
 
 /// Returns the addresses of the other nodes. The address in the metadata takes precedence. A peer connection
 /// falls back to the address in the node file (core/docs/safety.md, rule 18).
-///
-/// A node that has removed all others does not dial those of its node file. After `cluster recover`, they may still form the
-/// original cluster, and one of them may have an empty data directory.
 pub(crate) fn known_addresses(
     local_node: NodeId,
     configured: &BTreeMap<NodeId, Endpoint>,
     snapshot: &Snapshot,
 ) -> BTreeMap<NodeId, Arc<str>> {
-    let is_last_node = snapshot.brokers.keys().eq([&local_node]) && !snapshot.departures.removed.is_empty();
-    let no_peers = BTreeMap::new();
-    let endpoints = known_endpoints(if is_last_node { &no_peers } else { configured }, snapshot);
-    let others = endpoints.into_iter().filter(|(node, _)| *node != local_node);
+    let others = known_endpoints(configured, snapshot).into_iter().filter(|(node, _)| *node != local_node);
     others.map(|(node, endpoint)| (node, address(endpoint).into())).collect()
 }
 

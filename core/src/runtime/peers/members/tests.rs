@@ -50,13 +50,20 @@ fn metadata_addresses_override_the_node_file() {
 }
 
 #[test]
-fn a_node_that_has_removed_all_others_dials_only_joining_nodes() {
-    let mut snapshot = snapshot(Some("c"), &[(1, None)]);
-    assert_eq!(known_addresses(NodeId(1), &configured(), &snapshot).len(), 2);
-    let removed = [Uuid::from_u128(2), Uuid::from_u128(3)].into();
-    snapshot.departures = Arc::new(RemovedNodes { removed, ..RemovedNodes::default() });
-    snapshot.guests = Arc::new([(NodeId(3), endpoint("joining", 3))].into());
-    assert_eq!(text(&known_addresses(NodeId(1), &configured(), &snapshot)), [(3, "joining:3")]);
+fn only_a_node_that_has_been_the_last_one_since_its_start_dials_no_configured_peer() {
+    let (empty, single) = (snapshot(None, &[]), snapshot(Some("c"), &[(1, None)]));
+    let (mut last, mut grown) = (single.clone(), snapshot(Some("c"), &[(1, None), (2, None)]));
+    last.departures = Arc::new(RemovedNodes { removed: [Uuid::max()].into(), ..RemovedNodes::default() });
+    grown.departures = last.departures.clone();
+    let dials = |snapshots: [&Snapshot; 2]| {
+        let mut addresses = Addresses::default();
+        snapshots.map(|snapshot| addresses.should_dial_configured_peers(snapshot))
+    };
+    assert_eq!(dials([&last, &last]), [false, false]);
+    assert_eq!(dials([&last, &grown]), [false, true]);
+    for first in [&empty, &single, &grown] {
+        assert_eq!(dials([first, &last]), [true, true]);
+    }
 }
 
 #[test]
