@@ -96,6 +96,12 @@ impl CertificateReloaders {
         Ok((Self { listeners, admin, console, registry, links }, security))
     }
 
+    /// Makes reloads keep a peer certificate for `host`, which the node advertises to the others. Internal.
+    #[doc(hidden)]
+    pub fn keep_peer_host(&mut self, host: &str) {
+        self.links = self.links.take().map(|links| links.keeping_host(host.to_owned()));
+    }
+
     /// Returns the TLS identity of the admin endpoint.
     #[must_use]
     pub fn admin(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {

@@ -201,7 +201,7 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     super::cores::restrict_to(&config.cores).map_err(StartError::Shard)?;
     super::heap::configure();
     let runtime = choose_runtime(config)?;
-    let (reloaders, mut security) = CertificateReloaders::open(&config.security)?;
+    let (mut reloaders, mut security) = CertificateReloaders::open(&config.security)?;
     let freshness = Arc::new(Freshness::new(config.security.authorization.is_some()));
     security.recency = freshness.clone();
     security.audit.counts.register_listeners(config.listeners.keys());
@@ -292,6 +292,9 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
         super::wal_owner::record(&*disk, wal_dir, &config.data_dir);
     }
     let (advertised, incarnation) = (registration.raft, registration.incarnation);
+    if let Some(address) = &advertised {
+        reloaders.keep_peer_host(&address.host);
+    }
     pin_subdirectories(&mut locks[0], missing)?;
     let snapshot = shards[0].snapshot.clone();
     let identity = mark_store_use(config, identity, &snapshot, &*disk)?;

@@ -17,6 +17,7 @@ use super::files::{Files, TlsSettings};
 use super::links::{self, PeerIdentity};
 use super::pem::FileContents;
 use super::server::{self, ServerIdentity};
+use super::sni::matches_host;
 use super::stores::Passwords;
 
 /// The result of a successful reload, for logging.
@@ -76,6 +77,26 @@ impl Reloader<PeerIdentity> {
             let reloaded = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
             Ok((new, reloaded))
         })
+    }
+
+    /// Makes reloads reject a certificate that is no longer for `host`, against which the other nodes check it. Open
+    /// connections would hide that mistake until they break. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keeping_host(self, host: String) -> Self {
+        let (build, path) = (self.build, self.files.certificate.clone());
+        let checked: Build<PeerIdentity> = Box::new(move |contents, old| {
+            let (new, reloaded) = build(contents, old)?;
+            if old.is_some_and(|old| matches_host(&old.names, &host)) && !matches_host(&new.names, &host) {
+                return Err(TlsError::new(
+                    path.display(),
+                    format!("is no longer for '{host}', the host of this node's raft address"),
+                    "install this node's own certificate, or restart the node on its new address",
+                ));
+            }
+            Ok((new, reloaded))
+        });
+        Self { build: checked, ..self }
     }
 }
 
@@ -290,6 +311,18 @@ mod tests {
         assert!(reloader.reload_if_changed().unwrap().is_ok());
         let error = connect(&client, &reloader.current.load().config).unwrap_err();
         assert!(error.to_string().contains("Revoked"), "{error}");
+    }
+
+    #[test]
+    fn a_peer_certificate_is_not_replaced_by_one_for_another_host() {
+        let fixture = Fixture::new();
+        let mut reloader = Reloader::for_peers(fixture.files()).unwrap().keeping_host(HOST.to_owned());
+        fixture.write_node_identity(&node(&fixture, &["other.example", "10.0.0.1"]));
+        let failure = reloader.reload().unwrap_err().to_string();
+        assert!(failure.contains("is no longer for 'node1.example'"), "{failure}");
+        assert!(matches_host(&reloader.current().load().names, HOST));
+        fixture.write_node_identity(&node(&fixture, &[HOST]));
+        assert!(reloader.reload().is_ok());
     }
 
     #[test]
