@@ -29,6 +29,7 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let (lagging, logs) = (recovery.lagging().to_vec(), recovery.logs().clone());
     // The list can be long, so it precedes the warning.
     let _ = write!(io::stderr(), "{}{}", list_logs(&logs), warning(recovery.summary(), &lagging));
+    let _ = write!(io::stderr(), "{}", transactions_warning(&logs));
     if let Some(wal_dir) = recovery.wal_dir() {
         let _ = writeln!(io::stderr(), "- The node's WAL in {} is rewritten too.", wal_dir.display());
     }
@@ -51,7 +52,7 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
 
 /// Prints one line for each partition, so that the lists of two nodes can be compared with `diff`.
 fn list_logs(logs: &KeptLogs) -> String {
-    let line = |KeptLog { partition, topic_id, leader_epoch, offsets }: &KeptLog| {
+    let line = |KeptLog { partition, topic_id, leader_epoch, offsets, .. }: &KeptLog| {
         format!(
             "{partition}: leader epoch {leader_epoch}, offsets {offsets:?}, topic id {}\n",
             uuid_base64(topic_id)
@@ -60,6 +61,23 @@ fn list_logs(logs: &KeptLogs) -> String {
     let (term, index) = logs.metadata_end;
     String::from_iter(logs.partitions.iter().map(line))
         + &format!("metadata log: leader epoch {term}, last entry {index}\n")
+}
+
+fn transactions_warning(logs: &KeptLogs) -> String {
+    let open = Vec::from_iter(
+        logs.partitions
+            .iter()
+            .filter_map(|log| Some(format!("{} from offset {}", log.partition, log.open_from?))),
+    );
+    if open.is_empty() {
+        return String::new();
+    }
+    format!(
+        "- Transactions are OPEN in {}. The node may ABORT them even if they were committed, and read_committed consumers \
+         then skip their records. `consume --from OFFSET` still prints them. Others may hang: find those with \
+         `kafka-transactions find-hanging`.\n",
+        open.join(", ")
+    )
 }
 
 /// Lists partitions with the name of each topic only once, as in `orders-0,2; users-1`.
@@ -89,7 +107,7 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
     text.push_str(
         "- A stopped node cannot tell whether its replicas are BEHIND. Run this command on each remaining node without \
          confirming, and compare the lists above: the newest copy of a log has the highest leader epoch, and then ends \
-         last.\n- Open transactions may hang: find them with `kafka-transactions find-hanging`.\n",
+         last.\n",
     );
     text.push_str(
         "- If the other nodes still form a cluster, start this one WITHOUT its node file: on its Raft port, it \
@@ -162,6 +180,7 @@ fn json(
             "leader_epoch": log.leader_epoch,
             "start_offset": log.offsets.start,
             "end_offset": log.offsets.end,
+            "open_transactions_from": log.open_from,
         }))),
         "damaged": summary.damaged.iter().map(|(partition, _)| partition).collect::<Vec<_>>(),
     })

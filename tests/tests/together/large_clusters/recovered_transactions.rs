@@ -425,3 +425,41 @@ fn every_replica_describes_its_open_transactions() {
         })
     });
 }
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_recovery_names_the_offset_from_which_transactions_are_open() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start_with_coordinator("open-transactions", &[1, 2, 3]);
+    cluster.create_on_nodes("t", &[&[5]], &SMALL_SEGMENTS);
+    let (producer_id, epoch) = start_producer(&mut cluster);
+    let mut producer = TransactionalProducer {
+        connection: cluster.connect(1),
+        transactional_id: "mover".to_owned(),
+        producer_id,
+        epoch,
+        transaction_version: 2,
+        sequences: HashMap::new(),
+    };
+    let warning = |cluster: &Cluster| {
+        let mut command = Command::new(server_binary());
+        command.args(["cluster", "recover", "--unsafe", "--data-dir"]).arg(cluster.data_dir(5));
+        String::from_utf8(command.output().unwrap().stderr).unwrap()
+    };
+    produce_record(&mut cluster, &mut producer, "committed");
+    end_transaction(&mut cluster, &mut producer, true);
+    eventually("the marker is written", FORMATION_TIMEOUT, || {
+        end_offset(&mut cluster.connect(5), "t", 1) == 2
+    });
+    cluster.stop(5);
+    assert!(warning(&cluster).contains("WARNING") && !warning(&cluster).contains("OPEN"));
+    cluster.restart(5);
+    produce_record(&mut cluster, &mut producer, "in doubt");
+    // The record is in the WAL, and then in a segment that is followed by others.
+    cluster.kill(5);
+    assert!(warning(&cluster).contains("OPEN in t-0 from offset 2."), "{}", warning(&cluster));
+    cluster.restart(5);
+    cluster.fill("t", 0, 3, 600_000);
+    cluster.stop(5);
+    assert!(warning(&cluster).contains("OPEN in t-0 from offset 2."), "{}", warning(&cluster));
+}

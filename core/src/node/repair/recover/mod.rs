@@ -40,6 +40,8 @@ use crate::metadata::state::MetadataState;
 use crate::node::outdated;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
+mod open_transactions;
+
 /// A planned recovery, before it is carried out.
 pub struct Recovery<'a> {
     repair: Repair<'a>,
@@ -68,6 +70,8 @@ pub(crate) struct KeptLog {
     /// The term of the last entry.
     pub(crate) leader_epoch: u64,
     pub(crate) offsets: Range<i64>,
+    /// The first offset of the oldest open transaction.
+    pub(crate) open_from: Option<i64>,
 }
 
 /// A summary of what the recovery keeps and what it abandons.
@@ -213,11 +217,18 @@ impl Recovery<'_> {
                 if assigned.is_none_or(|replica| partition.adding.contains(&replica)) {
                     self.lagging.push(partition_id.directory_name());
                 }
+                let open_from = prefix.as_ref().filter(|_| snapshot.has_transactions).and_then(|prefix| {
+                    let start = prefix.offsets().start;
+                    // A failed read must not prevent the recovery, but leaves the whole log in doubt.
+                    let first = self.repair.first_open_transaction(shard, &partition_id, prefix);
+                    first.map_or(Some(start), |first| first.map(|offset| offset.0.max(start)))
+                });
                 self.logs.partitions.push(KeptLog {
                     partition: partition_id.directory_name(),
                     topic_id: topic.id,
                     leader_epoch: prefix.as_ref().map_or(0, |prefix| prefix.last_term().0),
                     offsets: prefix.as_ref().map_or(0..0, ValidPrefix::offsets),
+                    open_from,
                 });
                 let new_replica = Replica { node, peer: state.next_ids().1 };
                 assign_sole_replica(&mut state, topic.id, index, (new_replica, last));

@@ -134,7 +134,13 @@ fn the_extent_of_every_kept_log_is_reported() {
     let (disk, data) = (node_of_three(), Path::new(DATA));
     let recovery = plan_with(&disk, data, load_identity(&disk, data, None).unwrap(), wal_config()).unwrap();
     let topic_id = Uuid::from_u128(5);
-    let log = |name: &str| KeptLog { partition: name.to_owned(), topic_id, leader_epoch: 3, offsets: 0..5 };
+    let log = |name: &str| KeptLog {
+        partition: name.to_owned(),
+        topic_id,
+        leader_epoch: 3,
+        offsets: 0..5,
+        open_from: None,
+    };
     let partitions = vec![log("orders-0"), log("orders-1")];
     assert_eq!(*recovery.logs(), KeptLogs { metadata_end: (Term(3), RaftIndex(2)), partitions });
 }
