@@ -438,7 +438,9 @@ impl Peers {
             network.set_members(snapshot, &self.directory_check.borrow());
             self.admission.borrow_mut().on_metadata(snapshot, network.incarnation);
         }
-        let dials_configured = self.addresses.borrow_mut().should_dial_configured_peers(snapshot);
+        let own_directory = network.registry.local_handshake().directory;
+        let dials_configured =
+            self.addresses.borrow_mut().should_dial_configured_peers(snapshot, own_directory);
         let configured = if dials_configured { &network.configured_peers } else { &BTreeMap::new() };
         let known = members::known_addresses(network.node, configured, snapshot);
         self.addresses.borrow_mut().update_from_metadata(known);

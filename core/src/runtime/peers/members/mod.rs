@@ -30,8 +30,9 @@ impl Addresses {
     /// Returns whether to dial the peers of the node file. A node that starts as the last of its cluster does not, until another
     /// joins: after `cluster recover` they may still form the original cluster, and one may have an empty data directory. A node
     /// that only passes through such metadata while it catches up must keep its connections.
-    pub(crate) fn should_dial_configured_peers(&mut self, snapshot: &Snapshot) -> bool {
-        let is_last = snapshot.brokers.keys().eq([&snapshot.node]) && !snapshot.departures.removed.is_empty();
+    pub(crate) fn should_dial_configured_peers(&mut self, snapshot: &Snapshot, own_directory: Uuid) -> bool {
+        let is_last = snapshot.brokers.values().map(|broker| broker.directory).eq([own_directory])
+            && !snapshot.departures.removed.is_empty();
         self.dials_configured_peers |= !is_last;
         self.dials_configured_peers
     }

@@ -57,8 +57,12 @@ fn only_a_node_that_has_been_the_last_one_since_its_start_dials_no_configured_pe
     grown.departures = last.departures.clone();
     let dials = |snapshots: [&Snapshot; 2]| {
         let mut addresses = Addresses::default();
-        snapshots.map(|snapshot| addresses.should_dial_configured_peers(snapshot))
+        snapshots.map(|snapshot| addresses.should_dial_configured_peers(snapshot, Uuid::from_u128(1)))
     };
+    assert!(
+        Addresses::default().should_dial_configured_peers(&last, Uuid::from_u128(7)),
+        "the disk was replaced"
+    );
     assert_eq!(dials([&last, &last]), [false, false]);
     assert_eq!(dials([&last, &grown]), [false, true]);
     for first in [&empty, &single, &grown] {
