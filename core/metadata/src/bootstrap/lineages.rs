@@ -3,6 +3,8 @@
 //!
 //! Pure. Invariant: a fresh node is never left to choose between two clusters that may both be in use.
 
+use std::collections::BTreeSet;
+
 use chronik_wal_format::types::NodeId;
 
 use super::{BootstrapStatus, NodeBootstrapStatus};
@@ -36,6 +38,15 @@ impl<'a> Member<'a> {
             && 2 * running().count() <= self.quorum.len()
             && !running().any(|member| member.is_leader)
     }
+}
+
+/// Returns whether the nodes belong to two clusters with the same id that may both be in use.
+pub(super) fn are_two_in_use(statuses: &[&NodeBootstrapStatus]) -> bool {
+    let ids = statuses.iter().filter_map(|status| match &status.standing {
+        BootstrapStatus::Member { cluster_id, .. } => cluster_id.as_ref(),
+        BootstrapStatus::Fresh { .. } => None,
+    });
+    BTreeSet::from_iter(ids).len() <= 1 && abandoned_nodes(statuses).is_err()
 }
 
 /// Returns the nodes that a recovery has abandoned, and that still run.

@@ -130,6 +130,8 @@ pub struct Bootstrap {
     statuses: BTreeMap<NodeId, (u64, NodeBootstrapStatus)>,
     /// The peers that have been found unreachable at least once.
     failed_peers: BTreeSet<NodeId>,
+    /// Whether two running clusters with the same id have responded. The original one may since be only restarting.
+    has_seen_two_clusters: bool,
 }
 
 impl Bootstrap {
@@ -140,7 +142,15 @@ impl Bootstrap {
         peers.sort_unstable();
         peers.dedup();
         let (discovered_nodes, statuses, failed_peers) = Default::default();
-        Self { node, directory, peers, discovered_nodes, statuses, failed_peers }
+        Self {
+            node,
+            directory,
+            peers,
+            discovered_nodes,
+            statuses,
+            failed_peers,
+            has_seen_two_clusters: false,
+        }
     }
 
     /// Returns this node's status.
@@ -182,12 +192,11 @@ impl Bootstrap {
         self.statuses.contains_key(&node)
     }
 
-    /// Returns whether every configured peer has responded or has been found unreachable. Internal.
+    /// Returns whether every node to poll has responded or has been found unreachable. Internal.
     #[doc(hidden)]
     #[must_use]
     pub fn has_tried_all_peers(&self) -> bool {
-        let is_tried = |peer: &NodeId| self.has_status_of(*peer) || self.failed_peers.contains(peer);
-        self.peers.iter().all(|peer| *peer == self.node || is_tried(peer))
+        self.others().iter().all(|peer| self.has_status_of(*peer) || self.failed_peers.contains(peer))
     }
 
     /// Records the status reported by another node.
@@ -206,6 +215,8 @@ impl Bootstrap {
                 }
             }
             self.statuses.insert(from, (now_ms, node_status));
+            let statuses = Vec::from_iter(self.recent_statuses(now_ms));
+            self.has_seen_two_clusters |= lineages::are_two_in_use(&statuses);
         }
     }
 
@@ -217,7 +228,7 @@ impl Bootstrap {
     /// Discards the status of an unreachable node, which may come back with a different directory.
     pub fn on_unreachable(&mut self, node: NodeId) {
         self.statuses.remove(&node);
-        self.failed_peers.extend(self.peers.iter().find(|peer| **peer == node));
+        self.failed_peers.extend(self.others().get(&node));
     }
 
     /// Returns the next step.
@@ -261,7 +272,7 @@ impl Bootstrap {
             Err([node, other]) => {
                 return Some(Decision::Obstructed(format!(
                     "nodes {node} and {other} belong to two running clusters with the same id, as after `cluster recover \
-                     --unsafe`: stop the rescued copy, or the nodes that were abandoned or removed"
+                     --unsafe`: stop the rescued copy, or the nodes that were abandoned or removed, and restart this node"
                 )));
             }
         }
@@ -275,6 +286,14 @@ impl Bootstrap {
                 true => Decision::Form { peer: own.peer, founders: initial_voters },
                 false => Decision::Join { peer: own.peer, replicas: (*replicas).clone() },
             });
+        }
+        if self.has_seen_two_clusters && members.iter().all(|(_, replicas, ..)| replicas.replicas.len() == 1)
+        {
+            return Some(Decision::Obstructed(
+                "this node has seen two running clusters with the same id, and now reaches only a single node, which may be a \
+                 rescued copy: start the nodes of the original cluster, or restart this node to join the single one"
+                    .to_owned(),
+            ));
         }
         let reachable = |node: &NodeId| statuses.iter().any(|node_status| node_status.node == *node);
         let leader = members.iter().find_map(|(_, _, leader, _)| leader.filter(reachable));

@@ -179,8 +179,15 @@ fn a_node_joins_a_recovered_node_only_if_no_other_cluster_with_its_id_may_be_in_
                 "{others:?} {running:?}"
             ),
         }
+        let mut beside_recovered_node = bootstrap.clone();
+        running.iter().for_each(|node| beside_recovered_node.on_unreachable(NodeId(*node)));
+        let is_obstructed = matches!(beside_recovered_node.decide(0), Decision::Obstructed(_));
+        assert_eq!(is_obstructed, through.is_none(), "{others:?} {running:?} may only be restarting");
         bootstrap.on_unreachable(NodeId(1));
-        assert_eq!(bootstrap.decide(0), Decision::Register { through: NodeId(3) });
+        match bootstrap.decide(0) {
+            Decision::Obstructed(_) => assert_eq!(*others, recovered(3)),
+            decision => assert_eq!(decision, Decision::Register { through: NodeId(3) }),
+        }
     }
 }
 
@@ -191,6 +198,11 @@ fn a_peer_is_tried_once_it_has_responded_or_was_unreachable() {
     bootstrap.on_unreachable(NodeId(4));
     assert!(!bootstrap.has_tried_all_peers());
     bootstrap.on_unreachable(NodeId(3));
+    assert!(bootstrap.has_tried_all_peers());
+    let replicas = MetadataReplicas { replicas: initial_voters(&[(2, 2), (5, 5)]), ..Default::default() };
+    deliver_status(&mut bootstrap, &member_status(2, replicas, Some(5)), 0);
+    assert!(!bootstrap.has_tried_all_peers(), "node 2 has named node 5");
+    bootstrap.on_unreachable(NodeId(5));
     assert!(bootstrap.has_tried_all_peers());
 }
 

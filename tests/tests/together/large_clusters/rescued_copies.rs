@@ -30,13 +30,22 @@ fn an_empty_node_neither_joins_a_rescued_copy_nor_adopts_its_leaders() {
     // The original cluster has no active controller, so only the copy would register a node.
     [2, 3, 4].into_iter().for_each(|node| cluster.kill(node));
     cluster.wipe(2);
+    let wait_for_reason = |cluster: &mut Cluster, reason: &str| {
+        cluster.wait(&format!("node 2 says \"{reason}\""), FORMATION_TIMEOUT, |cluster| {
+            cluster.health(2).is_some_and(|health| health.reasons().concat().contains(reason))
+        });
+    };
+    // However slow node 1 is, it responds first.
+    cluster.pause(5);
     cluster.spawn(2);
-    cluster.wait("node 2 says why it waits", FORMATION_TIMEOUT, |cluster| {
-        cluster.health(2).is_some_and(|health| health.reasons().concat().contains("two running clusters"))
-    });
+    wait_for_reason(&mut cluster, "joining its cluster");
+    cluster.resume(5);
+    wait_for_reason(&mut cluster, "belong to two running clusters");
+    cluster.kill(1);
+    wait_for_reason(&mut cluster, "reaches only a single node");
     assert!(cluster.view(5).unwrap().brokers.keys().eq([&5]));
     cluster.kill(5);
-    [3, 4].into_iter().for_each(|node| cluster.spawn(node));
+    [1, 3, 4].into_iter().for_each(|node| cluster.spawn(node));
     cluster.wait("all nodes name the same leader", FORMATION_TIMEOUT, |cluster| {
         cluster.view(2).is_some() && cluster.agreed_leaders("t").is_some()
     });
