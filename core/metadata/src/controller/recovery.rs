@@ -46,7 +46,7 @@ impl Controller {
     /// Decodes a request, and returns it with the replicas that must describe themselves before it is planned.
     ///
     /// # Errors
-    /// If the request is malformed, or names something that does not exist or a dead node that is up.
+    /// If the request is malformed, or names something that does not exist or a dead node that is up with its replicas.
     pub fn prepare_recovery(
         &self,
         json: &[u8],
@@ -55,8 +55,12 @@ impl Controller {
         let request: RecoveryRequest = serde_json::from_slice(json).map_err(|error| error.to_string())?;
         let state = &self.speculative;
         for node in BTreeSet::from_iter(request.dead_nodes.iter().copied().map(NodeId)) {
-            if live_nodes.contains(&node) && !state.has_replaced_directory(node) {
-                return Err(format!("node {node} is up with its data, so it cannot be named as dead"));
+            // A node that had no replica may have lost its disk too, and has then rejoined without a mark.
+            if live_nodes.contains(&node)
+                && !state.has_replaced_directory(node)
+                && !self.partitions_of_directory(node).is_empty()
+            {
+                return Err(format!("node {node} is up with its data: leave it out of --dead-nodes"));
             }
             let is_known = state.brokers().contains_key(&node)
                 || state.unregistered_brokers.iter().any(|broker| broker.node == node)

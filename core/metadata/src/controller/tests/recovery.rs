@@ -1,4 +1,4 @@
-//! Tests of the recovery of a partition whose lost replicas may be on nodes of an older version.
+//! Tests of the nodes that the recovery of a partition may give up.
 
 use chronik_core_health::recovery::{PartitionRecovery, RecoveryAction, RecoveryRequest};
 use chronik_net::peer::start_id::StartId;
@@ -54,6 +54,22 @@ fn a_node_of_an_older_version_is_given_up_only_if_it_is_named() {
     let named = recover(older(), &[4, 5], false);
     assert_eq!(named.action, RecoveryAction::KeepCopy);
     assert_eq!((named.abandoned_nodes, named.older_nodes), (vec![4, 5], vec![5]));
+}
+
+#[test]
+fn a_live_node_can_be_named_as_dead_only_if_it_has_no_replica() {
+    let mut fixture = ControllerFixture::with_brokers(5, &[]);
+    fixture.create_topics(vec![topic_with_assignments("t", &[(0, &[1, 4, 5])])]);
+    let prepare = |dead_nodes: &[i32]| {
+        let request = RecoveryRequest { dead_nodes: dead_nodes.to_vec(), ..RecoveryRequest::default() };
+        let live_nodes = BTreeSet::from([1, 2, 3].map(NodeId));
+        let prepared =
+            fixture.controller.prepare_recovery(&serde_json::to_vec(&request).unwrap(), &live_nodes);
+        prepared.map(|(_, inspected)| inspected.iter().map(|(_, node)| node.0).collect::<Vec<_>>())
+    };
+    assert_eq!(prepare(&[3, 4, 5]), Ok(vec![1]));
+    assert_eq!(prepare(&[3]), Ok(Vec::new()));
+    assert!(prepare(&[1, 4, 5]).unwrap_err().starts_with("node 1 is up with its data"));
 }
 
 #[test]
