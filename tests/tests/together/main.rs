@@ -6,6 +6,7 @@ mod first_exports;
 
 mod acl_changes;
 mod acls;
+mod application_moves;
 mod backup;
 mod bad_frames;
 mod bad_peers;
@@ -60,7 +61,6 @@ mod mirror_clients;
 mod mirror_kafka;
 mod mirror_maker;
 mod mirror_moves;
-mod mirror_secured;
 mod mirror_sources;
 mod mirror_topics;
 mod mistakes;

@@ -1,5 +1,7 @@
 //! Moves two applications, one after the other, from three brokers of Apache Kafka with JKS stores, SCRAM, ACLs and a
 //! consumer quota. Uses Kafka's own files and the commands of the page "Moving from Kafka", while nodes restart.
+//!
+//! The test waits for the quota for minutes. Tests start in the order of their names, so others run in that time.
 
 use std::ops::RangeInclusive;
 
@@ -150,8 +152,8 @@ fn two_applications_migrate_from_a_secured_kafka_one_at_a_time() {
         run_on_kafka(&format!("chronik-server topic create {name} --partitions 1"));
         run_on_kafka(&format!("chronik-server acl add {}", acl_flags(name)));
     }
-    for name in APPLICATIONS {
-        fixture.produce(&source_address, name, 1..=20_000);
+    for (name, count) in APPLICATIONS.into_iter().zip([20_000, 2_000]) {
+        fixture.produce(&source_address, name, 1..=count);
         fixture.consume(&source_address, name, 1..=300);
     }
 
@@ -194,14 +196,14 @@ fn two_applications_migrate_from_a_secured_kafka_one_at_a_time() {
     run_on_kafka(&format!("chronik-server acl delete {}", acl_flags("orders")));
     fixture.produce(&mirror_address, "orders", 20_001..=20_100);
     restart(2);
-    fixture.produce(&source_address, "payments", 20_001..=20_050);
+    fixture.produce(&source_address, "payments", 2_001..=2_050);
     fixture.consume(&source_address, "payments", 301..=900);
     restart(3);
-    assert!(run_lines(cutover_commands).contains("no difference in 40050 records"));
+    assert!(run_lines(cutover_commands).contains("no difference in 22050 records"));
     run_lines(stop);
-    fixture.produce(&mirror_address, "payments", 20_051..=20_100);
+    fixture.produce(&mirror_address, "payments", 2_051..=2_100);
     fixture.consume(&mirror_address, "orders", 301..=20_100);
-    fixture.consume(&mirror_address, "payments", 901..=20_100);
+    fixture.consume(&mirror_address, "payments", 901..=2_100);
     for id in 1..=3 {
         assert!(!std::fs::read_to_string(fixture.path(&format!("{id}.log"))).unwrap().contains("-secret"));
     }
