@@ -5,7 +5,7 @@
 //! and no offset commit may be lost. Records must be acknowledged again after each fault, and no server log
 //! may contain a panic or "Cannot propose".
 //!
-//! CI runs the test for a minute; `CHRONIK_CHAOS_SECONDS=1800` runs it for half an hour. `CHRONIK_CHAOS_SEED`
+//! The test runs for a minute; `CHRONIK_CHAOS_SECONDS=1800` runs it for half an hour. `CHRONIK_CHAOS_SEED`
 //! reproduces the faults of a run.
 
 use std::time::Duration;

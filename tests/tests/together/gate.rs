@@ -42,8 +42,8 @@ fn five_consecutive_commits_run_every_test_and_a_change_selects_its_subject() {
     }
 
     let changed = ["core/mirror/src/lib.rs", "tests/tests/together/web_console/browser.rs", "README.md"];
-    let concerned =
-        all.iter().filter(|test| test.starts_with("mirror_") || test.starts_with("web_console::"));
+    let prefixes = ["mirror_", "application_moves::", "web_console::"];
+    let concerned = all.iter().filter(|test| prefixes.iter().any(|prefix| test.starts_with(prefix)));
     assert_eq!(select(&all, 1_003, &changed), selections[0].iter().chain(concerned).cloned().collect());
 
     let subjects = fs::read_to_string(paths::repository().join(".ci/subjects")).unwrap();
@@ -153,6 +153,7 @@ fn a_filter_that_matches_no_test_fails() {
 /// Stands in for Cargo and the gate's other programs. The README's test command has a timeout, and exits with `STATUS`.
 const STAND_IN: &str = r#"#!/bin/sh
 echo "$CHRONIK_SERVER$CHRONIK_SEEDS$UPDATE_DOCS|$CHRONIK_TEST_PORTS" >>variables
+printf 'test suite::%s has been running for over 60 seconds\n' slow hung >&2
 case "$*" in
 'test --workspace --locked --no-fail-fast') cat timed-out && exit "$STATUS" ;;
 --list) echo suite::slow ;;
@@ -173,7 +174,10 @@ fn the_gate_ignores_leftover_variables_and_fails_if_cargo_dies_after_a_timeout()
         let variables = "CHRONIK_SERVER=other CHRONIK_SEEDS=0 UPDATE_DOCS=1 CHRONIK_TEST_PORTS=kept";
         let line = format!("PATH=$PWD/bin:$PATH CARGO_TARGET_DIR=target STATUS={status} {variables} .ci/run");
         let output = Command::new("sh").args(["-c", &line]).current_dir(&directory).output().unwrap();
-        let is_flaky = String::from_utf8_lossy(&output.stdout).contains("FLAKY");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let unfinished = Vec::from_iter(printed.lines().filter(|line| line.ends_with(" did not finish")));
+        assert!(is_accepted || unfinished == ["test suite::hung did not finish"], "{printed}");
+        let is_flaky = printed.contains("FLAKY");
         assert_eq!((output.status.success(), is_flaky), (is_accepted, is_accepted), "{output:?}");
     }
     let seen = fs::read_to_string(directory.path().join("variables")).unwrap();
