@@ -6,6 +6,7 @@ use chronik_net::codec::ApiKey;
 use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
 use chronik_tests::documents::Page;
+use chronik_tests::process::eventually;
 use chronik_tests::store::{TIERED_TOPIC_CONFIGS, wait_until_remote};
 use chronik_tests::topics::str_bytes;
 use chronik_tests::transactions::{committed_offset, find_coordinator};
@@ -210,7 +211,12 @@ fn an_unclean_election_recovers_only_partitions_without_a_majority() {
         Vec::from_iter(rows.map(|row| row.error_code))
     };
     assert_eq!(elect(Some(vec![orders])), [0, 84]);
-    assert!(elect(None).iter().all(|code| *code == 0));
+    // ELIGIBLE_LEADERS_NOT_AVAILABLE lasts until the recovered replica and the other partitions have their leaders.
+    eventually("every partition has a leader", FORMATION_TIMEOUT, || {
+        let codes = elect(None);
+        assert!(codes.iter().all(|code| [0, 83].contains(code)), "{codes:?}");
+        !codes.contains(&83)
+    });
     cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!(cluster.readable("orders"), 30);
 }
