@@ -210,12 +210,18 @@ fn an_unclean_election_recovers_only_partitions_without_a_majority() {
         let rows = response.replica_election_results.into_iter().flat_map(|topic| topic.partition_result);
         Vec::from_iter(rows.map(|row| row.error_code))
     };
-    assert_eq!(elect(Some(vec![orders])), [0, 84]);
+    // The controller returns REQUEST_TIMED_OUT, and changes nothing, if node 4 or 5 registers during the request.
+    let mut codes = Vec::new();
+    eventually("the election of two partitions is decided", FORMATION_TIMEOUT, || {
+        codes = elect(Some(vec![orders.clone()]));
+        codes != [7, 7]
+    });
+    assert_eq!(codes, [0, 84]);
     // ELIGIBLE_LEADERS_NOT_AVAILABLE lasts until the recovered replica and the other partitions have their leaders.
     eventually("every partition has a leader", FORMATION_TIMEOUT, || {
         let codes = elect(None);
-        assert!(codes.iter().all(|code| [0, 83].contains(code)), "{codes:?}");
-        !codes.contains(&83)
+        assert!(codes.iter().all(|code| [0, 7, 83].contains(code)), "{codes:?}");
+        codes.iter().all(|code| *code == 0)
     });
     cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!(cluster.readable("orders"), 30);
