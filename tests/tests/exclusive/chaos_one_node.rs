@@ -39,6 +39,7 @@ fn acknowledged_records_survive_twenty_kills() {
 
 /// Uses large batches, and kills the broker while it writes them directly to the partition files.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn large_acknowledged_records_survive_kills() {
     assert_acknowledged_records_survive_kills("chaos-large", &["large-a", "large-b"], 150_000, 6, 500);
 }

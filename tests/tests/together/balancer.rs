@@ -209,6 +209,7 @@ fn commands_wait_for_a_running_copy() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_operators_throttle_does_not_slow_the_balancers_copies() {
     let _machine = lock::machine_shared();
     let options = options(&[1, 1, 1]).kafka("leader.replication.throttled.rate", "1000");

@@ -151,6 +151,7 @@ fn the_replicas_of_an_unregistered_node_are_replaced() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_chosen_partition_is_recovered_and_its_old_replicas_may_return() {
     let _machine = lock::machine_shared();
     let mut cluster = start("chosen-partitions");
@@ -168,6 +169,7 @@ fn a_chosen_partition_is_recovered_and_its_old_replicas_may_return() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_partition_that_only_the_store_has_starts_empty_once_its_objects_are_discarded() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("discarded-bucket");
@@ -192,6 +194,7 @@ fn a_partition_that_only_the_store_has_starts_empty_once_its_objects_are_discard
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_unclean_election_recovers_only_partitions_without_a_majority() {
     let _machine = lock::machine_shared();
     let mut cluster = start("unclean");

@@ -126,6 +126,7 @@ fn batches_that_grow_in_a_conversion_stay_within_the_memory() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn compaction_of_highly_compressed_batches_stays_within_the_memory() {
     let _machine = lock::machine_shared();
     let options = Options::default().shards(SHARDS as u16).argument(&format!("--memory={MEMORY_MIB}MiB"));
@@ -197,6 +198,7 @@ fn requests_with_very_many_elements_stay_within_the_memory() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn listings_that_are_read_slowly_stay_within_the_memory_and_stop_no_consumer() {
     let _machine = lock::machine_shared();
     let mut broker =

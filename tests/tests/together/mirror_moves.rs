@@ -133,6 +133,7 @@ fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_g
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn verify_completes_under_a_quota_and_reports_missing_records() {
     let _machine = lock::machine_shared();
     let source = Broker::start("verify-source");

@@ -186,6 +186,7 @@ fn batch_at(offset: i64, value: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_misbehaving_source_neither_crashes_the_node_nor_loses_mirrored_records() {
     const START: i64 = 5_000_000_000;
     let _machine = lock::machine_shared();
@@ -289,6 +290,7 @@ fn a_source_that_uses_the_offsets_of_a_gap_again_fails_the_topic() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restart_does_not_hide_that_a_compacted_mirror_may_have_missed_tombstones() {
     const WARNING: &str = "may keep deleted keys";
     const UNREACHABLE: &str = "cannot reach its source";
@@ -336,6 +338,7 @@ fn a_restart_does_not_hide_that_a_compacted_mirror_may_have_missed_tombstones() 
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_topic_without_an_id_that_disappears_and_returns_is_not_continued() {
     let _machine = lock::machine_shared();
     let source = MockSource::start(MockSourceState {
@@ -360,6 +363,7 @@ fn a_topic_without_an_id_that_disappears_and_returns_is_not_continued() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_secured_source_is_mirrored_as_far_as_its_acls_allow() {
     let _machine = lock::machine_shared();
     let source = SecuredCluster::start("secured-source", &secured::Options::nodes(1));

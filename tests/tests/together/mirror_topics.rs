@@ -218,6 +218,7 @@ fn cluster_migration_survives_a_kill_and_preserves_offsets() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_leader_that_is_isolated_during_a_failover_appends_nothing_later() {
     let _machine = lock::machine_shared();
     let source = Broker::start("cut-source");
@@ -331,6 +332,7 @@ fn a_mirror_follows_the_log_start_and_stops_at_a_source_that_has_changed() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn mirrors_work_with_compaction_write_caching_tiered_storage_and_a_rate_limit() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("mirror-bucket");
@@ -377,6 +379,7 @@ fn mirrors_work_with_compaction_write_caching_tiered_storage_and_a_rate_limit() 
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn changed_configs_are_copied_before_later_records_and_before_a_promotion() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("configs-bucket");
@@ -434,6 +437,7 @@ fn changed_configs_are_copied_before_later_records_and_before_a_promotion() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_source_broker_that_is_cut_off_hides_no_topic_from_a_promotion() {
     let _machine = lock::machine_shared();
     let mut source = Cluster::start_with("cut-off-source", Options::default().with_proxies());
@@ -459,6 +463,7 @@ fn a_source_broker_that_is_cut_off_hides_no_topic_from_a_promotion() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_promotion_of_all_topics_leaves_no_topic_and_no_group_behind() {
     let _machine = lock::machine_shared();
     let source = Broker::start("all-source");

@@ -177,6 +177,7 @@ fn a_snapshot_beside_its_running_original_neither_deletes_nor_misleads_a_restore
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn tiered_objects_next_to_a_missing_one_are_restored_or_kept() {
     let fixture = Fixture::new();
     let mut old = fixture.start("old", &[]);
@@ -292,6 +293,7 @@ fn a_restore_with_missing_and_corrupt_objects_is_harmless_and_repeatable() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restore_keeps_transactions_whole_and_deletions_deleted_and_stops_the_old_cluster() {
     let fixture = Fixture::new();
     let old = fixture.start("old", &[]);

@@ -159,6 +159,7 @@ fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restored_compacted_partition_starts_empty_whether_or_not_its_objects_still_exist() {
     [true, false].into_iter().for_each(lose_a_restored_partition);
 }
@@ -198,6 +199,7 @@ fn wait_for_checkpoint(cluster: &Cluster, node: i32) -> PathBuf {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restored_compacted_partition_whose_log_is_empty_after_a_recovery_copies_its_objects_again() {
     let _machine = lock::machine_shared();
     let (mut fixture, _directory) = restore_table();
@@ -216,6 +218,7 @@ fn a_restored_compacted_partition_whose_log_is_empty_after_a_recovery_copies_its
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restored_compacted_partition_continues_after_a_repair_without_its_objects() {
     let _machine = lock::machine_shared();
     let (mut fixture, _directory) = restore_table();
@@ -234,6 +237,7 @@ fn a_restored_compacted_partition_continues_after_a_repair_without_its_objects()
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_restored_partition_keeps_its_objects_when_its_wal_is_lost() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("restored-without-wal");

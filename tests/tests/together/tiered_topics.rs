@@ -131,6 +131,7 @@ fn a_node_without_a_store_starts_no_thread_for_it_and_says_how_to_get_one() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn share_groups_and_read_committed_consumers_read_from_the_store() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered");
@@ -250,6 +251,7 @@ fn a_node_with_another_store_or_none_uploads_and_deletes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn uploads_and_reads_keep_to_their_rate_limits() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered");

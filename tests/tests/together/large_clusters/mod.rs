@@ -99,6 +99,7 @@ fn wait_for_problem(cluster: &mut Cluster, problem: &str) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_without_a_replica_says_that_it_is_not_the_leader() {
     let _machine = lock::machine_shared();
     let mut cluster = start("moved-away");
@@ -135,6 +136,7 @@ fn an_unregistered_node_that_returns_empty_cannot_elect_a_replica_that_is_behind
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_rebalance_waits_for_the_moves_that_are_already_running() {
     let _machine = lock::machine_shared();
     let mut cluster = start("running-move");
@@ -160,6 +162,7 @@ fn a_node_that_leads_nothing_rejoins_with_an_empty_disk() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn an_empty_directory_takes_no_vote_that_the_metadata_quorum_needs() {
     [false, true].into_iter().for_each(start_late_beside_two_dead_nodes);
 }
@@ -196,6 +199,7 @@ fn start_late_beside_two_dead_nodes(are_silent: bool) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_first_nodes_of_a_grown_cluster_form_no_second_one_without_their_disks() {
     let _machine = lock::machine_shared();
     for first_count in [1, 2] {
@@ -221,6 +225,7 @@ fn the_first_nodes_of_a_grown_cluster_form_no_second_one_without_their_disks() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_paused_leader_that_reaches_no_controller_transfers_its_leadership() {
     let _machine = lock::machine_shared();
     let mut cluster = start("pause-without-controller");
@@ -239,6 +244,7 @@ fn a_paused_leader_that_reaches_no_controller_transfers_its_leadership() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn partitions_count_as_offline_also_without_an_active_controller() {
     let _machine = lock::machine_shared();
     let mut cluster = start("status-without-controller");
@@ -250,6 +256,7 @@ fn partitions_count_as_offline_also_without_an_active_controller() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn partitions_whose_replicas_cannot_reach_each_other_count_as_offline() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("cut-link", Options::five_nodes().with_proxies());
@@ -276,6 +283,7 @@ fn partitions_whose_replicas_cannot_reach_each_other_count_as_offline() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_corrupt_replica_that_stays_is_repaired_although_a_move_was_running() {
     let _machine = lock::machine_shared();
     let mut cluster = start("shrink-during-move");
@@ -291,6 +299,7 @@ fn a_corrupt_replica_that_stays_is_repaired_although_a_move_was_running() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn nodes_that_start_before_their_disks_are_mounted_wait_for_them() {
     let _machine = lock::machine_shared();
     let mut cluster = start("late-disks");

@@ -85,6 +85,7 @@ fn fifty_writers_get_distinct_ids_while_leaders_are_killed() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn every_node_validates_a_new_id_at_once_and_known_schemas_outlast_the_quorum() {
     let _machine = lock::machine_shared();
     let (mut cluster, [api]) = start_cluster("registry-quorum");

@@ -48,6 +48,7 @@ fn the_port_serves_500_clients_and_explains_bad_requests() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_topic_belongs_to_the_registry_only_while_that_is_on() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("registry-topic-data");

@@ -109,6 +109,7 @@ fn a_group_is_listed_reset_and_deleted() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn other_sites_and_misbehaving_clients_change_nothing() {
     let _machine = lock::machine_shared();
     let (broker, browser) =

@@ -35,6 +35,7 @@ fn produce_200_records(connection: &mut Connection, topic: &str) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_newest_records_are_found_in_every_kind_of_topic() {
     let _machine = lock::machine_shared();
     let bucket = paths::scratch("web-bucket");
