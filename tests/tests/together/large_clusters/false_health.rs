@@ -59,6 +59,11 @@ fn no_node_names_a_leader_that_has_stepped_down_or_restarted() {
             let has_none = |view: View| view.brokers.len() == 5 && view.leaders("t").is_none();
             [1, 2, 4, 5].into_iter().all(|node| cluster.view(node).is_some_and(has_none))
         });
+        // To a controller on one side of the cut, the other replica is dead, so the election would succeed.
+        cluster.wait("the controller reaches both replicas", FORMATION_TIMEOUT, |cluster| {
+            let is_elsewhere = |view: View| [1, 4, 5].contains(&view.controller);
+            (1..=5).all(|node| cluster.view(node).is_some_and(is_elsewhere))
+        });
         let request = ElectLeadersRequest::default().with_election_type(1).with_topic_partitions(None);
         cluster.wait(
             "an unclean election says that it has elected no leader",
