@@ -54,7 +54,7 @@ pub fn eventually(what: &str, timeout: Duration, condition: impl FnMut() -> bool
     assert!(poll_until(timeout, condition), "timed out after {timeout:?} waiting for this condition: {what}");
 }
 
-fn has_stopped_thread(process_id: i32) -> bool {
+fn has_stopped_thread(process_id: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{process_id}/task")).into_iter().flatten().flatten();
     threads
         .filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok())
@@ -148,10 +148,14 @@ impl Process {
         // SAFETY: kill takes only integers. The child has not been reaped, so its id cannot have been reused.
         let result = unsafe { libc::kill(id, signal) };
         assert_eq!(result, 0, "cannot signal {}: {}", self.name, io::Error::last_os_error());
-        if signal == libc::SIGSTOP {
-            // The other threads keep working until the one that got the signal is scheduled. It then stops them all.
-            eventually(&format!("{} stops", self.name), Duration::from_secs(30), || has_stopped_thread(id));
-        }
+    }
+
+    /// Sends SIGSTOP and waits until the process has stopped.
+    pub fn pause(&self) {
+        self.signal(libc::SIGSTOP);
+        // The other threads keep working until the one that got the signal is scheduled. It then stops them all.
+        let id = self.child.id();
+        eventually(&format!("{} stops", self.name), Duration::from_secs(30), || has_stopped_thread(id));
     }
 
     /// Returns the exit status if the process has exited.

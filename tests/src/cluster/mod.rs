@@ -314,12 +314,12 @@ impl Cluster {
 
     /// Pauses a node with SIGSTOP. The process stays alive but does not respond.
     pub fn pause(&mut self, id: i32) {
-        self.node(id).signal(libc::SIGSTOP);
+        self.node(id).running_process().pause();
     }
 
     /// Resumes a node with SIGCONT.
     pub fn resume(&mut self, id: i32) {
-        self.node(id).signal(libc::SIGCONT);
+        self.node(id).running_process().signal(libc::SIGCONT);
     }
 
     /// Sends SIGTERM and asserts that the node exits successfully. Returns the time taken.

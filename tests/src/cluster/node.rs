@@ -146,8 +146,8 @@ impl Node {
         self.process = None;
     }
 
-    pub(super) fn signal(&self, signal: i32) {
-        self.process.as_ref().expect("the node is running").signal(signal);
+    pub(super) fn running_process(&self) -> &Process {
+        self.process.as_ref().expect("the node is running")
     }
 
     pub(super) fn stop(&mut self, timeout: Duration) -> Duration {

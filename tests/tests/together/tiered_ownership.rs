@@ -158,7 +158,7 @@ fn a_snapshot_beside_its_running_original_neither_deletes_nor_misleads_a_restore
         fixture.produce_and_wait_for_upload(&live, topic, &format!("{topic}-1"));
     }
     fixture.wait_for_upload("\"two\"");
-    live.process().signal(libc::SIGSTOP);
+    live.process().pause();
     run("cp", Command::new("cp").arg("-a").args([live.data_dir(), fixture.path("copy")]));
     live.process().signal(libc::SIGCONT);
     let (before, copy) = (fixture.objects(), fixture.start("copy", &[]));
