@@ -14,3 +14,9 @@ done
 # The checks read the output of Cargo and of the tests.
 unset RUST_TEST_NOCAPTURE
 export CARGO_TERM_QUIET=false CARGO_TERM_COLOR=never
+
+# limit_test_programs DURATION: stops a test program that hangs, so that the others still run. No test starts a program with
+# `cargo run`.
+limit_test_programs() {
+    export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_RUNNER=timeout --foreground --verbose $1"
+}

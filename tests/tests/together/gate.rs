@@ -54,7 +54,13 @@ fn five_consecutive_commits_run_every_test_and_a_change_selects_its_subject() {
             "{subject} does not exist"
         );
         for prefix in prefixes.split(' ') {
-            assert!(all.iter().any(|test| test.starts_with(prefix)), "no ignored test begins with {prefix}");
+            let is_exclusive_suite =
+                |suite| paths::repository().join(format!("tests/tests/exclusive/{suite}.rs")).exists();
+            assert!(
+                all.iter().any(|test| test.starts_with(prefix))
+                    || prefix.strip_suffix("::").is_some_and(is_exclusive_suite),
+                "no ignored test begins with {prefix}"
+            );
         }
     }
 }
@@ -153,9 +159,11 @@ fn a_filter_that_matches_no_test_fails() {
 /// Stands in for Cargo and the gate's other programs. The README's test command has a timeout, and exits with `STATUS`.
 const STAND_IN: &str = r#"#!/bin/sh
 echo "$CHRONIK_SERVER$CHRONIK_SEEDS$UPDATE_DOCS|$CHRONIK_TEST_PORTS" >>variables
-printf 'test suite::%s has been running for over 60 seconds\n' slow hung >&2
 case "$*" in
-'test --workspace --locked --no-fail-fast') cat timed-out && exit "$STATUS" ;;
+'test --workspace --locked --no-fail-fast')
+    printf 'test suite::%s has been running for over 60 seconds\n' slow hung
+    cat timed-out && exit "$STATUS" ;;
+*--only*) echo 'test suite::hung ... ok' ;;
 --list) echo suite::slow ;;
 esac
 "#;
