@@ -42,7 +42,7 @@ pub enum Fault {
 }
 
 /// The order of faults. Each round has a kill, a pause and a network fault, whose kind changes from round to
-/// round.
+/// round. The seed chooses the first round, so that short runs reach every kind.
 const FAULT_ORDER: [Fault; 15] = [
     Fault::Kill,
     Fault::Pause,
@@ -60,6 +60,8 @@ const FAULT_ORDER: [Fault; 15] = [
     Fault::Pause,
     Fault::Delay,
 ];
+
+const FAULTS_PER_ROUND: usize = 3;
 
 /// The record of one injected fault.
 #[derive(Debug, Clone)]
@@ -91,15 +93,15 @@ impl FaultInjector {
     pub fn new(seed: u64, topic: &str, partition: i32) -> Self {
         Self {
             rng: SmallRng::seed_from_u64(seed),
-            count: 0,
+            count: (seed % FAULT_ORDER.len() as u64) as usize * FAULTS_PER_ROUND,
             target_partition: (topic.to_string(), partition),
         }
     }
 
-    /// Injects faults under `load` until `duration` has elapsed. The last fault is always completed.
+    /// Injects faults under `load` until `duration` has elapsed, and at least one round. The last fault is always completed.
     pub fn run(&mut self, cluster: &mut Cluster, load: &Load, duration: Duration) -> Vec<InjectedFault> {
         let (started, mut injected) = (Instant::now(), Vec::new());
-        while started.elapsed() < duration {
+        while started.elapsed() < duration || injected.len() < FAULTS_PER_ROUND {
             let began = Instant::now();
             injected.push(self.inject(cluster, load));
             std::thread::sleep(FAULT_INTERVAL.saturating_sub(began.elapsed()));
