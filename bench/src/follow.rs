@@ -137,7 +137,11 @@ impl BoundedConsumer {
                 PollOutcome::Empty if ends.is_some() && idle_since.elapsed() > self.idle_timeout => {
                     bail!("acknowledged records were not received within {:?}", self.idle_timeout);
                 }
-                PollOutcome::Empty => {}
+                PollOutcome::Empty => {
+                    for (partition, position) in self.source.positions()? {
+                        self.next_offsets.entry(partition).and_modify(|next| *next = position.max(*next));
+                    }
+                }
             }
         }
         Ok(())

@@ -99,6 +99,18 @@ impl RecordSource {
         only.context("expected one consumer")
     }
 
+    /// Returns the next offset of each partition from which librdkafka has read. That is beyond the last record if a
+    /// transaction marker follows it.
+    pub fn positions(&self) -> Result<Vec<(i32, i64)>> {
+        let SourceClient::Librdkafka(consumer) = &self.client else { return Ok(Vec::new()) };
+        let positions = consumer.position().context("cannot query the consumer's position")?;
+        let positions = positions.elements().into_iter().filter_map(|element| match element.offset() {
+            Offset::Offset(offset) => Some((element.partition(), offset)),
+            _ => None,
+        });
+        Ok(positions.collect())
+    }
+
     /// Passes the available records to `on_record` until it returns false. Waits briefly for the first record.
     pub fn poll(&mut self, mut on_record: impl FnMut(ReceivedRecord<'_>) -> bool) -> Result<PollOutcome> {
         let consumer = match &mut self.client {
