@@ -259,8 +259,7 @@ pub struct ShardLimits {
     pub disk_reserve_bytes: u64,
     /// Maximum record bytes in fetches that are waiting or being read. Above it, fetches return less data.
     pub fetch_bytes_max: u64,
-    /// Maximum memory for the keys of a compaction round, even if `log.cleaner.dedupe.buffer.size` allows
-    /// more.
+    /// This shard's contribution to the node's memory for the keys of compaction rounds, which any shard may use.
     pub compaction_bytes_max: u64,
     /// Maximum bytes of WAL entries kept in memory during recovery. If the WAL holds more, recovery writes
     /// committed entries to the partition files to stay within the limit.

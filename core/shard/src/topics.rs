@@ -102,6 +102,10 @@ impl Shard {
         if rates(&previous_config) != rates(&self.context.config) {
             self.replication.throttle_changed(&mut self.context);
         }
+        let compaction_rate = |config: &BrokerConfig| config.log_cleaner_io_max_bytes_per_second.to_bits();
+        if compaction_rate(&previous_config) != compaction_rate(&self.context.config) {
+            self.context.remote.budgets.compacted.reset();
+        }
         self.context.store_rates_changed(&previous_config);
         self.replication.resume_needed_leaders(&mut self.context);
         if let Some(newest_group) = newest_group {

@@ -32,6 +32,7 @@ use crate::Timer;
 use crate::context::ShardContext;
 use crate::partition::Partition;
 pub use crate::partition::rate_budget::Budget;
+use crate::storage::key_memory::KeyMemory;
 
 /// The bounds of the size of an append with several entries. Produced batches wait for the member's sync of an append,
 /// so it holds only what the rate allows in two round trips.
@@ -53,6 +54,11 @@ pub struct Budgets {
     pub(crate) uploaded: Budget,
     /// The budget for reads from the object store.
     pub(crate) downloaded: Budget,
+    /// The budget for the bytes that compaction reads.
+    pub(crate) compacted: Budget,
+    pub(crate) key_memory: KeyMemory,
+    /// Each read-ahead of the node holds a clone, which counts it.
+    pub(crate) read_aheads: Arc<()>,
     /// The newest generation that any shard has found in the object store. It makes the others check at once.
     pub(crate) store_generation: AtomicU64,
     /// The newest generation of the store that the node's metadata records. Written by shard 0.

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Invariants:
-//! - A shard runs one round at a time, and so needs only one table of keys.
+//! - A shard runs one round at a time. The memory for its keys (`key_memory.rs`) and the rate are the node's.
 //! - A round replaces only segments that recovery never reads. These are the segments older than the one
 //!   recorded in the last durable WAL checkpoint.
 //! - A tombstone is removed only below the offset of a committed [`EntryKind::CompactedTo`]. By then every
@@ -28,6 +28,7 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 
 use super::Storage;
+use super::key_memory::Claim;
 use crate::context::ShardContext;
 use crate::message::{PeerMessage, PeerOut};
 use crate::partition::Partition;
@@ -40,6 +41,8 @@ const OFFSET_MAP_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Compactor {
     round: Option<Round>,
+    /// The claim of the next round, while other shards use the memory for its keys.
+    waiting_claim: Option<Claim>,
     /// When the logs are checked next (monotonic ms).
     check_at_ms: u64,
     /// For each Raft group, the base offset of the segment that the last durable WAL checkpoint records.
@@ -66,9 +69,7 @@ pub(super) struct Compactor {
 struct Round {
     group: RaftGroupId,
     state: State,
-    /// When the last step ended (monotonic ms), and how many bytes it read. The rate limit delays the next
-    /// step accordingly.
-    last_step: (u64, usize),
+    _key_memory: Claim,
 }
 
 #[derive(Debug)]
@@ -125,6 +126,8 @@ impl Storage {
     /// Periodically looks for a partition to compact.
     pub(super) fn select_compaction(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
+        // The claim is withdrawn unless this check still finds a log to compact.
+        let waiting_claim = self.compactor.waiting_claim.take();
         let is_enabled = context.config.log_cleaner_enable && context.snapshot.compacts;
         if now_ms < self.compactor.check_at_ms || !is_enabled || !context.is_serving() {
             return;
@@ -169,7 +172,9 @@ impl Storage {
             }
         }
         match dirtiest {
-            Some((_, group)) if context.try_confirm_settings() => self.begin_round(context, group),
+            Some((_, group)) if context.try_confirm_settings() => {
+                self.begin_round(context, group, waiting_claim)
+            }
             Some(_) => {}
             None if lacks_checkpoint => {
                 if self.compactor.next_checkpoint.is_none() {
@@ -195,14 +200,20 @@ impl Storage {
         }
     }
 
-    fn begin_round(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn begin_round(&mut self, context: &mut ShardContext, group: RaftGroupId, claim: Option<Claim>) {
         let Some(partition) = context.partitions.get(&group) else { return };
+        let limits = self.compaction_limits(context, partition);
+        let node_bytes = context.limits.compaction_bytes_max.saturating_mul(context.shard_count.into());
+        let table_bytes_max = context.config.log_cleaner_dedupe_buffer_size.unsigned_abs().min(node_bytes);
+        let offset_map_bytes =
+            partition.files.key_table_bytes(&limits).min(table_bytes_max.max(OFFSET_MAP_BYTES_MIN));
+        let claim = claim.unwrap_or_else(|| context.remote.budgets.key_memory.claim(context.id));
+        if !claim.try_grant(offset_map_bytes, node_bytes) {
+            self.compactor.waiting_claim = Some(claim);
+            return;
+        }
         self.compactor.requested.remove(&group);
         let removes_tombstones_early = is_planted(Bug::TombstoneRemovedEarly);
-        let offset_map_bytes = context.config.log_cleaner_dedupe_buffer_size.unsigned_abs();
-        let offset_map_bytes = offset_map_bytes / u64::from(context.shard_count);
-        let offset_map_bytes =
-            offset_map_bytes.min(context.limits.compaction_bytes_max).max(OFFSET_MAP_BYTES_MIN);
         // The backup may have an older value of the key, so it must get the tombstone too.
         let backup_end_offset =
             match context.is_backup_enabled(partition) && !is_planted(Bug::TombstoneNotBackedUp) {
@@ -222,7 +233,6 @@ impl Storage {
             keys_bytes_max: usize::try_from(offset_map_bytes).unwrap_or(usize::MAX),
             wall_ms: context.now.wall_ms,
         };
-        let limits = self.compaction_limits(context, partition);
         if let Some(round) = partition.files.compact(&limits, policy) {
             tracing::debug!(
                 topic = &*partition.name.topic,
@@ -230,7 +240,7 @@ impl Storage {
                 "compaction begins"
             );
             let state = State::Paused(Box::new(round.with_log_start(partition.log_start)));
-            self.compactor.round = Some(Round { group, state, last_step: (0, 0) });
+            self.compactor.round = Some(Round { group, state, _key_memory: claim });
             self.advance_compaction(context);
         }
     }
@@ -238,7 +248,8 @@ impl Storage {
     /// Advances the current round. A shutdown does not wait for it.
     pub(crate) fn advance_compaction(&mut self, context: &mut ShardContext) {
         let due_ms = self.compaction_due_ms(context);
-        let Some(Round { group, state, last_step }) = self.compactor.round.take_if(|_| context.is_serving())
+        let Some(Round { group, state, _key_memory }) =
+            self.compactor.round.take_if(|_| context.is_serving())
         else {
             return;
         };
@@ -264,16 +275,13 @@ impl Storage {
             }
             state => state,
         };
-        self.compactor.round = Some(Round { group, state, last_step });
+        self.compactor.round = Some(Round { group, state, _key_memory });
     }
 
     /// When the round's next step is due.
     pub(crate) fn compaction_due_ms(&self, context: &ShardContext) -> Option<u64> {
-        let round = self.compactor.round.as_ref().filter(|round| matches!(round.state, State::Paused(_)))?;
-        let (ended_ms, bytes) = round.last_step;
-        let rate = context.config.log_cleaner_io_max_bytes_per_second / f64::from(context.shard_count);
-        let throttle_ms = (bytes as f64 * 1_000.0 / rate.max(1.0)) as u64;
-        context.is_serving().then_some(ended_ms.saturating_add(throttle_ms))
+        self.compactor.round.as_ref().filter(|round| matches!(round.state, State::Paused(_)))?;
+        context.is_serving().then(|| context.remote.budgets.compacted.available_at_ms())
     }
 
     /// Handles a finished step of the round.
@@ -307,7 +315,11 @@ impl Storage {
             }
         };
         context.metrics.compacted_bytes.add(bytes as u64);
-        self.compactor.round = Some(Round { group, state, last_step: (context.now.mono_ms, bytes) });
+        let rate = context.config.log_cleaner_io_max_bytes_per_second as u64;
+        context.remote.budgets.compacted.charge(bytes as u64, rate, context.now.mono_ms);
+        if let Some(round) = &mut self.compactor.round {
+            round.state = state;
+        }
         self.advance_compaction(context);
     }
 

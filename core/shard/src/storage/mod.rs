@@ -14,6 +14,7 @@ mod compaction;
 mod direct_write_region;
 mod file_deletion;
 pub(crate) mod integrity_job;
+pub(crate) mod key_memory;
 pub(crate) mod lost_files;
 mod producers;
 pub(crate) mod repair;

@@ -25,11 +25,15 @@ pub(super) struct OffsetMap {
 }
 
 impl OffsetMap {
+    /// Returns the size of a table for `key_count` keys.
+    pub(super) fn bytes_for(key_count: u64) -> usize {
+        let wanted = usize::try_from(key_count).unwrap_or(usize::MAX) / LOAD_FACTOR_TENTHS;
+        wanted.saturating_mul(10).saturating_add(SLOTS_MIN).saturating_mul(SLOT_BYTES)
+    }
+
     /// Creates a table for `key_count` keys, or for as many as fit in `bytes_max`.
     pub(super) fn new(key_count: u64, bytes_max: usize) -> Self {
-        let wanted = usize::try_from(key_count).unwrap_or(usize::MAX) / LOAD_FACTOR_TENTHS;
-        let slots = wanted.saturating_mul(10).saturating_add(SLOTS_MIN).min(bytes_max / SLOT_BYTES);
-        let slots = slots.max(SLOTS_MIN);
+        let slots = (Self::bytes_for(key_count).min(bytes_max) / SLOT_BYTES).max(SLOTS_MIN);
         Self {
             hasher: SipHasher13::new_with_keys(rand::random(), rand::random()),
             slots: vec![0; slots * WORDS_PER_SLOT],

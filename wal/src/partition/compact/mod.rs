@@ -158,6 +158,15 @@ impl PartitionLog {
         is_checkpointed && summary.next_offset <= limits.below && is_old
     }
 
+    /// Returns the memory with which a round is sure to hold all its keys. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_table_bytes(&self, limits: &CompactionLimits) -> u64 {
+        let last = self.segments.iter().take(self.compactable(limits).segment_count).next_back();
+        let offsets = last.map_or(0, |segment| segment.summary.next_offset.0 - self.compacted_to().0);
+        keys::OffsetMap::bytes_for(offsets.max(0).cast_unsigned()) as u64
+    }
+
     /// Starts a round over the compactable segments. Returns `None` if there are none.
     #[must_use]
     pub fn compact(&self, limits: &CompactionLimits, policy: CompactionPolicy) -> Option<Compaction> {

@@ -7,6 +7,8 @@
 //!   read-ahead failed, the fetch does its own read.
 //! - A node holds a bounded number of read-aheads, each for at most a few seconds.
 
+use std::sync::Arc;
+
 use chronik_wal::partition::{FileDone, ReadBatches};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
@@ -42,6 +44,7 @@ struct ReadAhead {
     outcome: Option<Option<ReadBatches>>,
     /// The fetch read that has claimed this read-ahead.
     claimed_by: Option<FileRead>,
+    _counted: Arc<()>,
 }
 
 impl ReadAhead {
@@ -60,12 +63,13 @@ impl ReadAheads {
         let is_full = read.data.len() * 2 > max_bytes;
         let is_backlog = read.left_bytes.min(read.data.len() as u64) >= context.limits.read_ahead_from_bytes;
         let memory_count_max = context.limits.fetch_bytes_max / MEMORY_DIVISOR / FILE_READ_BYTES_MAX as u64;
-        let count_max =
-            (NODE_READS_MAX / usize::from(context.shard_count)).min(memory_count_max as usize).max(1);
-        if !is_full || !is_backlog || self.0.len() >= count_max || !context.is_serving() {
+        let node_reads = &context.remote.budgets.read_aheads;
+        let has_capacity = self.0.is_empty()
+            || self.0.len() < memory_count_max as usize && Arc::strong_count(node_reads) <= NODE_READS_MAX;
+        if !is_full || !is_backlog || !has_capacity || !context.is_serving() {
             return;
         }
-        let (group, from) = (item.group, read.next_offset);
+        let (group, from, _counted) = (item.group, read.next_offset, node_reads.clone());
         let Some(partition) = context.partitions.get(&group) else { return };
         let Some(job) = partition.files.read_for_consumer(from, partition.high_watermark, max_bytes, false)
         else {
@@ -73,7 +77,16 @@ impl ReadAheads {
         };
         let (segment, number, started_ms) =
             (partition.files.segment_id(from), context.allocate_number(), context.now.mono_ms);
-        self.0.push(ReadAhead { number, group, from, segment, started_ms, outcome: None, claimed_by: None });
+        self.0.push(ReadAhead {
+            number,
+            group,
+            from,
+            segment,
+            started_ms,
+            outcome: None,
+            claimed_by: None,
+            _counted,
+        });
         context.start_job(JobOwner::ReadAhead(number), Job::File(job));
     }
 
