@@ -45,6 +45,7 @@ pub(crate) mod coordinators;
 pub(crate) mod creation;
 mod disk_space;
 mod events;
+mod fetch_parts;
 mod fitness;
 #[allow(missing_docs)]
 mod former;

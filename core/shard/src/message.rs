@@ -6,7 +6,6 @@
 //! Raft group, which the sender looked up in the metadata snapshot.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use chronik_core_coordinator::share::ShareMessage;
@@ -23,10 +22,12 @@ use super::Event;
 use super::controller::elections::Election;
 use super::controller::{ControllerReply, ControllerRequest};
 use super::shares::ShareRequest;
+#[doc(hidden)]
+pub use crate::fetch_parts::DeferredReads;
+pub use crate::fetch_parts::SharedFetch;
 pub use crate::partition::request::{
     Call, FetchItem, FetchOutcome, HeaderTrust, Isolation, LeaderHint, ProduceOutcome,
 };
-use crate::partition::watchers::ChangeNotifications;
 
 /// A message in a shard's mailbox, from a shard of this node.
 #[derive(Debug)]
@@ -433,28 +434,6 @@ pub struct ProduceTransaction {
     pub knows_abortable: bool,
 }
 
-/// The state that the parts of one fetch request share. With the total of the bytes that they have found, a
-/// request that spans several shards completes under the same condition as a request on one shard. The shard
-/// whose update makes the total reach `min_bytes` replies.
-#[derive(Clone, Debug, Default)]
-pub struct SharedFetch {
-    found_bytes: Arc<AtomicU64>,
-    /// The consumer's marks, if it skips unchanged partitions.
-    notifications: Option<Arc<ChangeNotifications>>,
-}
-
-impl SharedFetch {
-    pub(crate) fn with_notifications(notifications: Arc<ChangeNotifications>) -> Self {
-        Self { found_bytes: Arc::default(), notifications: Some(notifications) }
-    }
-
-    /// Changes one part's contribution from `before` to `after` bytes, and returns the new total.
-    pub(crate) fn update_found_bytes(&self, before: u64, after: u64) -> u64 {
-        let change = after.wrapping_sub(before);
-        self.found_bytes.fetch_add(change, Ordering::AcqRel).wrapping_add(change)
-    }
-}
-
 /// The partitions of one fetch request that one shard owns.
 #[derive(Clone, Debug)]
 pub struct FetchSlice {
@@ -471,25 +450,6 @@ pub struct FetchSlice {
     pub items: Vec<FetchItem>,
     /// The state that is shared with the other parts of the request.
     pub elsewhere: Option<SharedFetch>,
-}
-
-impl FetchSlice {
-    /// Returns whether the parts of the request have found `min_bytes` together.
-    #[must_use]
-    pub fn has_min_bytes(&self) -> bool {
-        let found_bytes =
-            self.elsewhere.as_ref().map_or(0, |shared| shared.found_bytes.load(Ordering::Acquire));
-        found_bytes >= u64::from(self.min_bytes)
-    }
-
-    pub(crate) fn notifications(&self) -> Option<&Arc<ChangeNotifications>> {
-        self.elsewhere.as_ref()?.notifications.as_ref()
-    }
-
-    /// Returns the marks that this part waits for, which it does if it has no partitions.
-    pub(crate) fn awaited_notifications(&self) -> Option<&Arc<ChangeNotifications>> {
-        self.notifications().filter(|_| self.items.is_empty())
-    }
 }
 
 /// One partition of a ListOffsets request.

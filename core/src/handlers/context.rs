@@ -107,6 +107,13 @@ impl HandlerContext {
         u32::try_from(self.responses.next_response_bytes_max()).unwrap_or(u32::MAX)
     }
 
+    /// Tells this shard's cache how many fetch sessions the other shards have. Called before a session is added.
+    pub(super) fn count_other_fetch_sessions(&self) {
+        let others = self.of_all.iter().filter(|metrics| !Arc::ptr_eq(metrics, &self.metrics));
+        let count: u64 = others.map(|metrics| metrics.fetch_sessions.get()).sum();
+        self.sessions.borrow_mut().set_other_session_count(count as usize);
+    }
+
     /// Updates the fetch session metrics.
     pub fn update_fetch_session_metrics(&self) {
         let mut sessions = self.sessions.borrow_mut();

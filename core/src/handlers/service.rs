@@ -187,6 +187,7 @@ impl BrokerService {
     /// gets FETCH_SESSION_ID_NOT_FOUND.
     fn restore_fetch_session(&self, connection: &mut Connection) {
         if let Some(session) = connection.moving_fetch_session.take() {
+            self.0.count_other_fetch_sessions();
             self.0.sessions.borrow_mut().put(session, clock::monotonic_ms());
             self.0.update_fetch_session_metrics();
         }

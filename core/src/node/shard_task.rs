@@ -293,9 +293,8 @@ fn error_to_string(error: impl std::fmt::Display) -> String {
 
 fn new_session_cache(config: &BrokerConfig, params: &crate::shard::open::ShardParams) -> SessionCache {
     let slots = usize::try_from(config.max_incremental_fetch_session_cache_slots).unwrap_or(0);
-    let shard_slots = slots.div_ceil(usize::from(params.shard_count).max(1));
     // Use the low half of the seed, so that session ids differ between restarts.
-    SessionCache::new(shard_slots, params.shard.0, params.shard_count, (params.seed & 0xffff_ffff) as u32)
+    SessionCache::new(slots, params.shard.0, params.shard_count, (params.seed & 0xffff_ffff) as u32)
 }
 
 fn connection_config(config: &BrokerConfig, shard_count: u16, memory: &MemoryBudget) -> ConnectionConfig {

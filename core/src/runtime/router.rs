@@ -198,6 +198,10 @@ impl Router {
         (0..self.shard_count).map(ShardId)
     }
 
+    pub(crate) fn shard_count(&self) -> u16 {
+        self.shard_count
+    }
+
     /// Returns whether the node has more than one shard.
     #[must_use]
     pub fn has_other_shards(&self) -> bool {

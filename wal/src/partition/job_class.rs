@@ -54,7 +54,7 @@ impl FileJob {
     pub fn class(&self) -> JobClass {
         match self.0 {
             Work::Read { ref view, from, hides_empty: true, .. }
-                if view.estimate_bytes_from(from) >= BACKLOG_BYTES_MIN =>
+                if view.summary.estimate_bytes_from(from) >= BACKLOG_BYTES_MIN =>
             {
                 JobClass::Backlog
             }

@@ -110,14 +110,6 @@ impl SegmentView {
             .corrupt(cursor.position, format!("the batch's {field} differs from the one that was written")))
     }
 
-    /// Estimates the bytes from an offset to the end of the segment, without reading the index.
-    pub(super) fn estimate_bytes_from(&self, from: KafkaOffset) -> u64 {
-        let offsets_from =
-            |offset: KafkaOffset| u64::try_from(self.summary.next_offset.0 - offset.0).unwrap_or(0);
-        let total = offsets_from(self.summary.header.base_offset).max(1);
-        self.summary.log_bytes.saturating_mul(offsets_from(from).min(total)) / total
-    }
-
     pub(super) fn open_log_view(&self, disk: &dyn Disk) -> Result<LogView, FilesError> {
         let path = self.files.path(SegmentFileKind::Log);
         let bytes = self.summary.log_bytes;
@@ -361,6 +353,14 @@ impl PartitionLog {
     #[must_use]
     pub fn segment_bytes_at(&self, offset: KafkaOffset) -> u64 {
         self.segments.get(self.segment_number(offset)).map_or(0, |segment| segment.summary.log_bytes)
+    }
+
+    /// Estimates the bytes from an offset to the end of the segment that holds it. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn estimate_segment_bytes_from(&self, offset: KafkaOffset) -> u64 {
+        let segment = self.segments.get(self.segment_number(offset));
+        segment.map_or(0, |segment| segment.summary.estimate_bytes_from(offset))
     }
 
     /// Returns the number of the first segment that ends above `offset`. For an offset in a gap, that is the

@@ -37,6 +37,13 @@ pub(super) struct SegmentSummary {
 }
 
 impl SegmentSummary {
+    /// Estimates the bytes from an offset to the end of the segment, without reading the index.
+    pub(super) fn estimate_bytes_from(&self, from: KafkaOffset) -> u64 {
+        let offsets_from = |offset: KafkaOffset| u64::try_from(self.next_offset.0 - offset.0).unwrap_or(0);
+        let total = offsets_from(self.header.base_offset).max(1);
+        self.log_bytes.saturating_mul(offsets_from(from).min(total)) / total
+    }
+
     /// Returns the summary of an empty segment.
     pub(super) fn empty(header: RaftFileHeader) -> Self {
         Self {

@@ -25,6 +25,13 @@ impl Traffic {
         self.unreported += bytes as u64 + REQUEST_WEIGHT_BYTES;
     }
 
+    /// Takes back `bytes` that were just counted. Internal.
+    #[doc(hidden)]
+    pub fn refund(&mut self, bytes: u64) {
+        self.current = self.current.saturating_sub(bytes);
+        self.unreported = self.unreported.saturating_sub(bytes);
+    }
+
     /// Returns the average bytes per second over the last four to eight seconds.
     #[must_use]
     pub fn per_second(self, now_ms: u64) -> u64 {

@@ -31,8 +31,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use self::commit_waits::CommitWaits;
+#[doc(hidden)]
+pub use self::fetch::{Demand, Grant, grant, take_excess};
+use self::fetch::{FetchTraffic, PendingFetch, ReadAheads};
 pub use self::fetch::{FetchWatch, trim};
-use self::fetch::{PendingFetch, ReadAheads};
 pub(crate) use self::markers::MarkerRequester;
 use self::markers::Markers;
 pub use self::offsets::special;
@@ -72,6 +74,7 @@ pub(super) struct ClientRequests {
     fetch_calls: BTreeMap<Call, u64>,
     /// Record bytes that the pending fetches hold or are reading.
     fetch_bytes: u64,
+    fetch_traffic: FetchTraffic,
     read_aheads: ReadAheads,
     offset_requests: BTreeMap<u64, PendingOffsets>,
     /// The offset that each lookup in the object store has reached, by partition, request and item.

@@ -164,6 +164,36 @@ fn older_read_does_not_drop_aborted_transactions_from_the_response() {
 }
 
 #[test]
+fn a_read_is_dropped_if_its_partition_was_read_again_without_its_aborted_transactions() {
+    const MAX_BYTES: u32 = 150 << 10;
+    let limits = ShardLimits { tail_bytes_max: 64 << 10, write_behind_bytes: 1, ..Setup::default().limits };
+    let mut rig = Rig::with_setup(Setup { limits, ..Setup::default() });
+    let (behind, other) = (rig.create_topic(TOPIC, 2, &[]), rig.group(TOPIC, 1));
+    rig.produce_batches(behind, 10, 10 << 10);
+    mark_aborted(&mut rig, behind, 5);
+    let fetch_slice = FetchSlice {
+        min_bytes: MAX_BYTES,
+        max_bytes: MAX_BYTES,
+        isolation: Isolation::ReadCommitted,
+        ..fetch_slice_of(&[(behind, 0), (other, 0)], 500)
+    };
+    let call = start_waiting_fetch(&mut rig, fetch_slice);
+    // The other partition takes the whole limit while the first read is in flight.
+    let mut reads = Vec::new();
+    for (group, bytes) in [(behind, 1), (other, MAX_BYTES), (behind, 1)] {
+        let records = batch_of_values(&[&vec![0; bytes as usize]], 0);
+        rig.send(Request::Produce(produce_slice(vec![(group, records)], Acks::All)));
+        reads.extend(run_all_but_reads(&mut rig));
+    }
+    assert_eq!(reads.len(), 1, "{reads:?}");
+    rig.jobs.extend(reads);
+    rig.advance(500);
+    let outcomes = outcomes(rig.take_reply(call));
+    assert_eq!(offsets_in(&outcomes[0].records).contains(&5), !outcomes[0].aborted.is_empty());
+    assert_eq!(offsets_in(&outcomes[1].records), [0]);
+}
+
+#[test]
 fn offsets_outside_the_log_are_rejected() {
     let mut rig = Rig::new();
     let group = rig.create_topic(TOPIC, 1, &[]);

@@ -169,7 +169,9 @@ pub struct MovedSession {
 pub struct SessionCache {
     sessions: BTreeMap<i32, Session>,
     partition_count: usize,
+    /// The limit for the sessions of all shards, and the number that the other shards have.
     session_count_max: usize,
+    other_session_count: usize,
     shard: i32,
     shard_count: i32,
     next_id: i32,
@@ -188,11 +190,24 @@ impl SessionCache {
             sessions: BTreeMap::new(),
             partition_count: 0,
             session_count_max,
+            other_session_count: 0,
             shard: i32::from(shard),
             shard_count,
             next_id,
             evicted_or_denied_count: 0,
         }
+    }
+
+    /// Sets the number of sessions on the node's other shards, which count against the limit.
+    pub(crate) fn set_other_session_count(&mut self, count: usize) {
+        self.other_session_count = count;
+    }
+
+    /// Returns how many sessions this shard may have. It can evict only its own, so it always gets an equal part, however
+    /// many sessions were abandoned on other shards.
+    fn own_session_count_max(&self) -> usize {
+        let equal_part = self.session_count_max.div_ceil(self.shard_count as usize);
+        self.session_count_max.saturating_sub(self.other_session_count).max(equal_part)
     }
 
     /// Returns the number of sessions evicted or denied for lack of capacity since the last call.
@@ -385,7 +400,7 @@ impl SessionCache {
     /// Evicts idle sessions, oldest first, until one more session fits. Returns whether it fits.
     fn evict_idle(&mut self, partition_count: usize, now_ms: u64) -> bool {
         loop {
-            let fits = self.sessions.len() < self.session_count_max
+            let fits = self.sessions.len() < self.own_session_count_max()
                 && self.partition_count + partition_count <= PARTITIONS_MAX;
             if fits {
                 return true;

@@ -16,9 +16,9 @@ use crate::message::{FetchItem, FetchSlice, Isolation};
 /// The part of a segment file that follows the batches that were read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SegmentRemainder {
-    bytes: u64,
+    pub(super) bytes: u64,
     /// The end offset of the file. Later records are in the tail.
-    end: KafkaOffset,
+    pub(super) end: KafkaOffset,
 }
 
 impl SegmentRemainder {

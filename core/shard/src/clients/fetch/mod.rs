@@ -5,28 +5,34 @@
 //! so no wake-up is lost. Records below the tail are read by a helper thread, and the fetch is evaluated when
 //! its last read completes. Batches that compaction has emptied are skipped (`skipping.rs`). A backlog is
 //! read ahead (`read_ahead.rs`). Tiered records come from a cache, and a fetch waits for them as it does for new
-//! records (`remote.rs`). Partitions that have not changed are not read at all (`watch.rs`, `waking.rs`).
+//! records (`remote.rs`). Partitions that have not changed are not read at all (`watch.rs`, `waking.rs`). Shards share
+//! the size limit of a response (`deferral.rs`, `grants.rs`).
 
 mod available_bytes;
+mod deferral;
+mod grants;
 mod read_ahead;
 mod remote;
 mod skipping;
+mod traffic;
 mod waking;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::partition::{FileDone, FilesError, ReadBatches};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use self::available_bytes::SegmentRemainder;
+use self::deferral::{DeferredRead, ReadPosition};
+pub use self::grants::{Demand, Grant, grant, take_excess, trim};
 pub(super) use self::read_ahead::ReadAheads;
 use self::remote::read_remote;
 use self::skipping::{MARKER_BYTES, gap_batch, needs_gap_marker, remove_empty_batches, skip_to};
+pub(super) use self::traffic::FetchTraffic;
 pub use self::watch::FetchWatch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
@@ -49,9 +55,6 @@ struct FileRead {
     max_bytes: usize,
     at_least_one: bool,
 }
-
-/// More records than a compressed byte holds in practice.
-const RECORDS_PER_BYTE_MAX: u64 = 4;
 
 /// A fetch that is being read, or waits for records.
 #[derive(Debug)]
@@ -77,34 +80,12 @@ pub struct PendingFetch {
     advanced_items: BTreeSet<usize>,
     /// The size and the next offset of each item's last read from a file.
     file_reads: BTreeMap<usize, (usize, KafkaOffset)>,
+    /// The items whose present outcome takes its records from a file.
+    file_items: BTreeSet<usize>,
+    deferred_reads: BTreeMap<usize, DeferredRead>,
 }
 
 impl PendingFetch {
-    /// Counts the bytes and offsets that the fetch returns.
-    fn record_traffic(&self, context: &mut ShardContext) {
-        for (index, (item, outcome)) in self.slice.items.iter().zip(&self.outcomes).enumerate() {
-            let Some(last) = outcome.records.last() else { continue };
-            // A file's batches are not walked here, because their pages may be mapped from the disk.
-            let next = match self.file_reads.get(&index) {
-                Some((bytes, next)) if *bytes == last.len() => *next,
-                _ => chronik_wal::batch::batches(last)
-                    .flatten()
-                    .last()
-                    .map_or(item.offset, |(info, _)| info.next_offset()),
-            };
-            let bytes = outcome.bytes();
-            context.metrics.bytes_out.add(bytes as u64);
-            // A mirror topic may skip a vast number of offsets with one batch.
-            context
-                .metrics
-                .records_out
-                .add(next.0.abs_diff(item.offset.0).min(RECORDS_PER_BYTE_MAX * bytes as u64));
-            if let Some(partition) = context.partitions.get_mut(&item.group) {
-                partition.traffic_out.add(bytes, context.now.mono_ms);
-            }
-        }
-    }
-
     fn bytes(&self) -> usize {
         self.outcomes.iter().map(FetchOutcome::bytes).sum()
     }
@@ -123,7 +104,9 @@ impl PendingFetch {
     ) -> impl Iterator<Item = (usize, &'a Partition, bool)> {
         self.advanced_items.iter().filter_map(|&index| {
             let (item, outcome) = (&self.slice.items[index], &self.outcomes[index]);
-            let is_gap = outcome.error == ErrorCode::None && outcome.bytes() == 0;
+            let is_gap = outcome.error == ErrorCode::None
+                && outcome.bytes() == 0
+                && !self.deferred_reads.contains_key(&index);
             let partition = context.partitions.get(&item.group).filter(|_| is_gap)?;
             Some((
                 index,
@@ -151,6 +134,9 @@ impl ClientRequests {
         mut slice: FetchSlice,
         rack: Option<Arc<str>>,
     ) {
+        if let Some(undelivered) = slice.undelivered() {
+            return self.fetch_traffic.refund(context, undelivered);
+        }
         if self.is_full(context) {
             return context.reply(call, Reply::Unavailable);
         }
@@ -165,31 +151,32 @@ impl ClientRequests {
             slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
         }
         let number = context.allocate_number();
-        let mut budget = slice.max_bytes as usize;
-        let mut is_response_empty = true;
+        let (mut used_bytes, mut is_empty) = (0, true);
         let mut reads = Vec::new();
         let mut outcomes = Vec::with_capacity(slice.items.len());
-        let mut advanced_items = BTreeSet::new();
-        for (index, item) in slice.items.iter_mut().enumerate() {
-            let (requested, max_bytes) = (item.offset, budget.min(item.max_bytes as usize));
-            let params =
-                ReadParams { isolation: slice.isolation, max_bytes, at_least_one: is_response_empty };
-            let outcome = match self.read_visible(context, item, &params, rack.as_deref()) {
+        let (mut advanced_items, mut deferred_reads) = (BTreeSet::new(), BTreeMap::new());
+        for index in 0..slice.items.len() {
+            let mut item = slice.items[index];
+            let position = ReadPosition { slice: &slice, rack: rack.as_deref(), used_bytes, is_empty };
+            let (source, deferred) = self.read_or_defer(context, &mut item, position);
+            let outcome = match source {
                 Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => outcome,
                 Source::Files { outcome, from, below } => {
-                    let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
-                    let (fetch, group, at_least_one) = (number, item.group, is_response_empty);
-                    reads.push(FileRead { fetch, item: index, group, from, below, max_bytes, at_least_one });
-                    budget = budget.saturating_sub(max_bytes);
-                    is_response_empty = false;
+                    let read = position.file_read((number, index), &item, from..below);
+                    used_bytes += read.max_bytes.min(FILE_READ_BYTES_MAX);
+                    is_empty = false;
+                    reads.push(read);
                     outcome
                 }
             };
-            if item.offset != requested {
+            if std::mem::replace(&mut slice.items[index], item).offset != item.offset {
                 advanced_items.insert(index);
             }
-            budget = budget.saturating_sub(outcome.bytes());
-            is_response_empty &= outcome.records.is_empty();
+            if let Some(deferred) = deferred {
+                deferred_reads.insert(index, deferred);
+            }
+            used_bytes += outcome.bytes();
+            is_empty &= outcome.records.is_empty();
             outcomes.push(outcome);
         }
         let unconfirmed_groups = self.groups_needing_quorum_check(context, &slice, &outcomes);
@@ -204,16 +191,12 @@ impl ClientRequests {
         let has_changed_partitions =
             slice.awaited_notifications().is_some_and(|notifications| !notifications.wait(call));
         let deadline_ms = context.now.mono_ms + remote::effective_max_wait_ms(context, &slice);
-        let items = slice.items.iter().zip(&outcomes);
-        let available_bytes = items
-            .map(|(item, outcome)| self.available_bytes(context, &slice, item, outcome.bytes(), None))
-            .collect();
-        let pending = PendingFetch {
+        let mut pending = PendingFetch {
             call,
             slice,
             rack,
             outcomes,
-            available_bytes,
+            available_bytes: Vec::new(),
             published_bytes: 0,
             reads_in_flight: 0,
             held_bytes: 0,
@@ -223,7 +206,12 @@ impl ClientRequests {
             items_to_reread: Vec::new(),
             advanced_items,
             file_reads: BTreeMap::new(),
+            file_items: BTreeSet::new(),
+            deferred_reads,
         };
+        let indexes = 0..pending.outcomes.len();
+        pending.available_bytes =
+            indexes.map(|index| self.found_bytes(context, &pending, index, None)).collect();
         self.fetches.insert(number, pending);
         self.fetch_calls.insert(call, number);
         reads.into_iter().for_each(|read| self.start_read(context, read));
@@ -404,6 +392,7 @@ impl ClientRequests {
         };
         if let Some(pending) = self.fetches.get_mut(&fetch) {
             pending.reads_in_flight += 1;
+            pending.file_items.insert(item);
         }
         if !self.read_aheads.claim(read) {
             context.start_job(JobOwner::Fetch { fetch, item }, Job::File(job));
@@ -432,6 +421,10 @@ impl ClientRequests {
     ) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         pending.reads_in_flight -= 1;
+        // The item was read again meanwhile, and its new outcome lacks the aborted transactions of these batches.
+        if !pending.file_items.contains(&index) {
+            return self.try_complete_fetch(context, fetch);
+        }
         // If tiered storage has replaced the segment meanwhile, the item may have been read again. Its list
         // of aborted transactions then does not match these batches.
         let is_remote =
@@ -479,11 +472,25 @@ impl ClientRequests {
         remainder: Option<SegmentRemainder>,
     ) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
-        let (item, outcome) = (&pending.slice.items[index], &pending.outcomes[index]);
-        let found = self.available_bytes(context, &pending.slice, item, outcome.bytes(), remainder);
+        let found = self.found_bytes(context, pending, index, remainder);
         if let Some(pending) = self.fetches.get_mut(&fetch) {
             pending.available_bytes[index] = found;
         }
+    }
+
+    /// Returns the bytes of an item that count towards `min_bytes`. A deferred read counts like one that has returned a byte.
+    fn found_bytes(
+        &self,
+        context: &ShardContext,
+        pending: &PendingFetch,
+        index: usize,
+        remainder: Option<SegmentRemainder>,
+    ) -> u64 {
+        let (read_bytes, remainder) = match pending.deferred_reads.get(&index) {
+            Some(deferred) => (1, deferred.remainder),
+            None => (pending.outcomes[index].bytes(), remainder),
+        };
+        self.available_bytes(context, &pending.slice, &pending.slice.items[index], read_bytes, remainder)
     }
 
     fn reread_items(&mut self, context: &mut ShardContext, fetch: u64) {
@@ -551,7 +558,10 @@ impl ClientRequests {
                 }
             }
         }
-        pending.record_traffic(context);
+        self.fetch_traffic.record(context, &pending);
+        pending
+            .slice
+            .publish_deferred(pending.deferred_reads.iter().map(|(index, read)| (*index, read.bytes)));
         context.reply(pending.call, Reply::Fetch(pending.outcomes));
     }
 
@@ -597,61 +607,31 @@ impl ClientRequests {
         bytes: usize,
     ) -> usize {
         let Some(pending) = self.fetches.get(&fetch) else { return bytes };
-        let other_items_bytes = bytes - pending.outcomes[index].bytes();
-        let mut item = pending.slice.items[index];
-        let max_bytes =
-            (pending.slice.max_bytes as usize).saturating_sub(other_items_bytes).min(item.max_bytes as usize);
-        let params = ReadParams {
-            isolation: pending.slice.isolation,
-            max_bytes,
-            at_least_one: other_items_bytes == 0,
+        let used_bytes = bytes - pending.outcomes[index].bytes();
+        let (mut item, rack) = (pending.slice.items[index], pending.rack.as_deref());
+        let position = ReadPosition { slice: &pending.slice, rack, used_bytes, is_empty: used_bytes == 0 };
+        let (source, deferred) = self.read_or_defer(context, &mut item, position);
+        let (outcome, read) = match source {
+            Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => (outcome, None),
+            Source::Files { outcome, from, below } => {
+                (outcome, Some(position.file_read((fetch, index), &item, from..below)))
+            }
         };
-        let source = self.read_visible(context, &mut item, &params, pending.rack.as_deref());
-        if let Some(pending) = self.fetches.get_mut(&fetch)
-            && std::mem::replace(&mut pending.slice.items[index], item).offset != item.offset
-        {
+        let item_bytes = read.map_or(outcome.bytes(), |read| read.max_bytes.min(FILE_READ_BYTES_MAX));
+        let Some(pending) = self.fetches.get_mut(&fetch) else { return bytes };
+        if std::mem::replace(&mut pending.slice.items[index], item).offset != item.offset {
             pending.advanced_items.insert(index);
         }
-        match source {
-            Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => {
-                let bytes = other_items_bytes + outcome.bytes();
-                if let Some(pending) = self.fetches.get_mut(&fetch) {
-                    pending.outcomes[index] = outcome;
-                }
-                self.update_available_bytes(context, fetch, index, None);
-                bytes
-            }
-            Source::Files { outcome, from, below } => {
-                if let Some(pending) = self.fetches.get_mut(&fetch) {
-                    pending.outcomes[index] = outcome;
-                }
-                let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
-                let (group, at_least_one) = (item.group, other_items_bytes == 0);
-                self.start_read(
-                    context,
-                    FileRead { fetch, item: index, group, from, below, max_bytes, at_least_one },
-                );
-                other_items_bytes + max_bytes
-            }
+        pending.outcomes[index] = outcome;
+        pending.file_items.remove(&index);
+        match deferred {
+            Some(deferred) => pending.deferred_reads.insert(index, deferred),
+            None => pending.deferred_reads.remove(&index),
+        };
+        match read {
+            Some(read) => self.start_read(context, read),
+            None => self.update_available_bytes(context, fetch, index, None),
         }
-    }
-}
-
-/// Trims the outcomes of several shards to the size limit of one response, in request order. The first batch
-/// of the first partition with records is always kept (KIP-74).
-pub fn trim(outcomes: &mut [FetchOutcome], max_bytes: usize) {
-    let mut budget = max_bytes;
-    let mut is_response_empty = true;
-    for outcome in outcomes {
-        let bytes = outcome.bytes();
-        if bytes <= budget {
-            budget -= bytes;
-        } else if is_response_empty {
-            outcome.records.truncate(1);
-            budget = budget.saturating_sub(outcome.bytes());
-        } else {
-            outcome.records = Vec::<Bytes>::new();
-        }
-        is_response_empty &= outcome.records.is_empty();
+        used_bytes + item_bytes
     }
 }

@@ -21,7 +21,6 @@ use chronik_net::rt::clock;
 use chronik_net::rt::executor::sleep;
 use chronik_security::acl::Operation;
 use chronik_security::principal::Principal;
-use chronik_wal::batch;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 
 use self::reading::PendingFetch;
@@ -36,8 +35,9 @@ use crate::handlers::quotas::QuotaMeter;
 use crate::handlers::users::sasl::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::limits::Limit;
+use crate::runtime::router::Router;
 use crate::security::access::Access;
-use crate::shard::clients::trim;
+use crate::shard::clients::take_excess;
 use crate::shard::message::{FetchOutcome, FetchSlice, Isolation};
 
 /// First version with topic ids.
@@ -66,6 +66,9 @@ pub fn start(
     let snapshot = context.router.snapshot();
     let principal = connection.client.identity().map(|identity| &identity.principal);
     let session = session_request(&request, header.api_version, principal);
+    if session.epoch == 0 {
+        context.count_other_fetch_sessions();
+    }
     let planned = context.sessions.borrow_mut().accept(session, clock::monotonic_ms());
     context.update_fetch_session_metrics();
     let (plan, slots) = match planned {
@@ -95,6 +98,7 @@ pub fn start(
     let mut authorizer =
         TopicAuthorizer { context, connection, snapshot: &snapshot, api, operation: Operation::Read };
     let mut pending_fetch = prepare(&mut authorizer, watch, (plan, slots), position, limits);
+    pending_fetch.hides_empty_batches = header.api_version < EMPTY_BATCH_MIN_VERSION;
     connection.record_owners(&context.router, pending_fetch.watch.owner_shards.iter().copied());
     pending_fetch.send(&context.router, false);
     let context = context.clone();
@@ -106,9 +110,9 @@ pub fn start(
             return Outcome::Reject(STALE_ACLS_REASON);
         }
         if let Some(access) = client.and_then(|client| client.changed_access(&context, api)) {
-            reject_unauthorized(&access, &snapshot, &mut pending_fetch);
+            reject_unauthorized(&access, &snapshot, &context.router, &mut pending_fetch);
         }
-        fit_records(&context, &mut pending_fetch.outcomes, header.api_version, max_bytes).await;
+        fit_records(&context, &mut pending_fetch, max_bytes).await;
         let is_within_quota = meter.try_charge_fetch(|| record_bytes(&pending_fetch.outcomes));
         let has_leaderless_partition =
             is_within_quota && pending_fetch.outcomes.iter().any(|outcome| outcome.is_orphaned);
@@ -126,18 +130,15 @@ pub fn start(
     })
 }
 
-/// Removes the records that the client's version, its byte limit or the memory budget does not allow.
-async fn fit_records(context: &HandlerContext, outcomes: &mut [FetchOutcome], version: i16, max_bytes: u32) {
-    if version < EMPTY_BATCH_MIN_VERSION {
-        let is_empty = |chunk: &Bytes| batch::peek(chunk).is_ok_and(|info| info.is_without_records());
-        outcomes.iter_mut().for_each(|outcome| outcome.records.retain(|chunk| !is_empty(chunk)));
-    }
+/// Removes the records that the client's byte limit or the memory budget does not allow.
+async fn fit_records(context: &HandlerContext, pending_fetch: &mut PendingFetch, max_bytes: u32) {
     let available_bytes = context.response_bytes_available();
-    trim(outcomes, max_bytes.min(available_bytes) as usize);
+    let excess = take_excess(&mut pending_fetch.outcomes, max_bytes.min(available_bytes) as usize);
+    pending_fetch.refund(&context.router, excess);
     if available_bytes == 0 {
-        let has_records = outcomes.iter().any(|outcome| !outcome.records.is_empty());
+        let has_records = pending_fetch.outcomes.iter().any(|outcome| !outcome.records.is_empty());
         context.metrics.limits.hit(Limit::ResponseMemory, has_records.into(), clock::monotonic_ms());
-        outcomes.iter_mut().for_each(|outcome| outcome.records = Vec::new());
+        pending_fetch.discard_records(&context.router);
         sleep(NO_MEMORY_PAUSE).await;
     }
 }
@@ -259,12 +260,21 @@ fn prepare(
 }
 
 /// Replaces the results that the client is no longer authorized to read with an error.
-fn reject_unauthorized(access: &Access, snapshot: &Snapshot, pending_fetch: &mut PendingFetch) {
-    for (entry, outcome) in pending_fetch.entries.iter().zip(&mut pending_fetch.outcomes) {
+fn reject_unauthorized(
+    access: &Access,
+    snapshot: &Snapshot,
+    router: &Router,
+    pending_fetch: &mut PendingFetch,
+) {
+    let mut records = Vec::new();
+    for (index, (entry, outcome)) in pending_fetch.entries.iter().zip(&mut pending_fetch.outcomes).enumerate()
+    {
         let acl_resource = ResourceRef::from(&entry.key.topic).resource(snapshot);
         if acl_resource.is_some_and(|(resource, name)| !access.is_authorized(Operation::Read, resource, name))
         {
-            *outcome = FetchOutcome::rejected(ErrorCode::TopicAuthorizationFailed);
+            let rejected = FetchOutcome::rejected(ErrorCode::TopicAuthorizationFailed);
+            records.push((index, std::mem::replace(outcome, rejected).records));
         }
     }
+    pending_fetch.refund(router, records);
 }

@@ -3,14 +3,19 @@
 //!
 //! The parts of a fetch share a count of the available bytes. As soon as one part replies, the others stop
 //! waiting, so a fetch from many shards waits no longer than a fetch from one.
+//!
+//! If the shards could together exceed the response's size limit, they defer their large reads. Only the reads that fit
+//! are then requested, in a second round.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
 use chronik_net::rt::clock;
 use chronik_net::rt::event::OneShotReceiver;
+use chronik_wal::batch;
 use chronik_wal::types::{RaftGroupId, ShardId};
 
 use super::watches::{ConnectionWatch, SessionPosition};
@@ -19,7 +24,8 @@ use crate::handlers::data::fetch_session::{PartitionFetchParams, PartitionKey};
 use crate::handlers::gather::slice_for;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::router::Router;
-use crate::shard::message::{Call, FetchItem, FetchOutcome, FetchSlice, Reply, Request};
+use crate::shard::clients::{Demand, Grant, grant};
+use crate::shard::message::{Call, DeferredReads, FetchItem, FetchOutcome, FetchSlice, Reply, Request};
 
 /// A fetch that waits for many bytes gets a part for each change. Beyond this number of parts, it has all its
 /// partitions read and waits on their shards.
@@ -43,6 +49,7 @@ struct PendingSlice {
     shard: ShardId,
     call: Call,
     entries: Vec<usize>,
+    deferred: Option<DeferredReads>,
     reply: OneShotReceiver<Reply>,
 }
 
@@ -61,6 +68,8 @@ pub(super) struct PendingFetch {
     pub(super) outcomes: Vec<FetchOutcome>,
     /// Whether the shard has refused to wait for marks, because it is overloaded or stopping.
     pub(super) is_rejected: bool,
+    /// Whether the client's version gets no batch without records.
+    pub(super) hides_empty_batches: bool,
     /// The limits of each part, without items.
     limits: FetchSlice,
     deadline_ms: u64,
@@ -68,6 +77,10 @@ pub(super) struct PendingFetch {
     idle_count: usize,
     /// The slots that were added while waiting. The entries before theirs are sorted by slot.
     slots_added_while_waiting: BTreeSet<u64>,
+    /// The sum of the size limits of the partitions that are read.
+    requested_bytes: u64,
+    /// The estimated bytes of the entries whose shards have deferred the read.
+    deferred: BTreeMap<usize, u32>,
     unsent: Vec<(ShardId, Vec<usize>)>,
     pending_slices: Vec<PendingSlice>,
     change_wait: Option<PendingSlice>,
@@ -92,9 +105,12 @@ impl PendingFetch {
             entries: Vec::with_capacity(entry_count),
             outcomes: Vec::with_capacity(entry_count),
             is_rejected: false,
+            hides_empty_batches: false,
             deadline_ms: clock::monotonic_ms() + u64::from(wait_ms),
             idle_count: partition_count,
             slots_added_while_waiting: BTreeSet::new(),
+            requested_bytes: 0,
+            deferred: BTreeMap::new(),
             unsent: Vec::new(),
             pending_slices: Vec::new(),
             change_wait: None,
@@ -140,6 +156,7 @@ impl PendingFetch {
         entry.is_idle = false;
         self.outcomes[index] = unavailable();
         self.idle_count = self.idle_count.saturating_sub(1);
+        self.requested_bytes += u64::from(item.max_bytes);
         self.watch.partitions.begin_read(item.group);
         slice_for(&mut self.unsent, router.owner(item.group), Vec::new).push(index);
     }
@@ -164,13 +181,27 @@ impl PendingFetch {
         max_wait_ms: u32,
     ) -> PendingSlice {
         let items = entries.iter().filter_map(|index| self.entries[*index].item).collect();
-        let slice = FetchSlice { items, max_wait_ms, ..self.limits.clone() };
+        let mut slice = FetchSlice { items, max_wait_ms, ..self.limits.clone() };
+        let may_exceed_limit =
+            self.watch.owner_shards.len() > 1 && self.requested_bytes > u64::from(slice.max_bytes);
+        let deferred = (may_exceed_limit && !entries.is_empty())
+            .then(|| slice.defer_large_reads(self.limits.max_bytes / u32::from(router.shard_count())));
+        PendingSlice { deferred, ..self.request(router, shard, entries, slice) }
+    }
+
+    fn request(
+        &self,
+        router: &Router,
+        shard: ShardId,
+        entries: Vec<usize>,
+        slice: FetchSlice,
+    ) -> PendingSlice {
         let request = match self.watch.rack.clone() {
             Some(rack) => Request::FetchFrom { slice, rack },
             None => Request::Fetch(slice),
         };
         let (call, reply) = router.request(shard, request);
-        PendingSlice { shard, call, entries, reply }
+        PendingSlice { shard, call, entries, deferred: None, reply }
     }
 
     /// Waits until the response is due and every part has replied. `next_position` is set for an incremental fetch.
@@ -201,6 +232,77 @@ impl PendingFetch {
                 }
             }
         }
+        self.read_deferred(&context.router).await;
+    }
+
+    /// Has the deferred reads done that fit into the response. Others follow while the response is empty or a read has
+    /// failed, so that such a partition holds up no other.
+    async fn read_deferred(&mut self, router: &Router) {
+        while !self.deferred.is_empty() {
+            self.send_grants(router);
+            let granted = Vec::from_iter(self.pending_slices.iter().flat_map(|part| &part.entries).copied());
+            while !self.pending_slices.is_empty() {
+                std::future::poll_fn(|task_context| self.poll_replies(task_context)).await;
+            }
+            let outcomes = &self.outcomes;
+            let has_failed = granted.iter().any(|index| outcomes[*index].must_complete_now());
+            if !has_failed && outcomes.iter().any(|outcome| !outcome.records.is_empty()) {
+                return;
+            }
+            self.deferred.retain(|index, _| {
+                !outcomes[*index].must_complete_now() && outcomes[*index].records.is_empty()
+            });
+        }
+    }
+
+    fn send_grants(&mut self, router: &Router) {
+        let demands = self.entries.iter().zip(&self.outcomes).enumerate().map(|(index, (entry, outcome))| {
+            match self.deferred.get(&index).zip(entry.item) {
+                Some((bytes, item)) => Demand::Deferred { bytes: *bytes, max_bytes: item.max_bytes },
+                None => Demand::Read(outcome.bytes()),
+            }
+        });
+        let mut parts: Vec<(ShardId, Vec<(Grant, FetchItem)>)> = Vec::new();
+        for grant in grant(demands, self.limits.max_bytes) {
+            let Some(item) = self.entries[grant.index].item else { continue };
+            let item = FetchItem { max_bytes: grant.max_bytes, ..item };
+            slice_for(&mut parts, router.owner(item.group), Vec::new).push((grant, item));
+            self.outcomes[grant.index] = unavailable();
+            // Any other read may find a batch that exceeds its limit, and succeed as the first of a later round.
+            if grant.is_first {
+                self.deferred.remove(&grant.index);
+            }
+        }
+        for (shard, part) in parts {
+            let is_first = part.iter().any(|(grant, _)| grant.is_first);
+            let (entries, items) = part.into_iter().map(|(grant, item)| (grant.index, item)).unzip();
+            let slice = self.limits.granted(items, is_first);
+            self.pending_slices.push(self.request(router, shard, entries, slice));
+        }
+    }
+
+    /// Removes all records, and refunds them.
+    pub(super) fn discard_records(&mut self, router: &Router) {
+        let records = self
+            .outcomes
+            .iter_mut()
+            .map(|outcome| std::mem::take(&mut outcome.records))
+            .enumerate()
+            .collect();
+        self.refund(router, records);
+    }
+
+    /// Tells the shards of the records of these entries that the response leaves out, so that they do not count as traffic.
+    pub(super) fn refund(&self, router: &Router, records: Vec<(usize, Vec<Bytes>)>) {
+        let mut parts = Vec::new();
+        for (index, chunks) in records.into_iter().filter(|(_, chunks)| !chunks.is_empty()) {
+            let Some(FetchItem { group, .. }) = self.entries[index].item else { continue };
+            let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
+            slice_for(&mut parts, router.owner(group), Vec::new).push((group, bytes));
+        }
+        for (shard, undelivered) in parts {
+            router.notify(shard, Request::Fetch(FetchSlice::refund(undelivered)));
+        }
     }
 
     fn poll_replies(&mut self, task_context: &mut Context<'_>) -> Poll<ReceivedReplies> {
@@ -211,11 +313,20 @@ impl PendingFetch {
             };
             replies.has_outcomes = true;
             let Some(Reply::Fetch(outcomes)) = reply else { return false };
-            for (index, outcome) in pending_slice.entries.iter().zip(outcomes) {
+            for (index, mut outcome) in pending_slice.entries.iter().zip(outcomes) {
+                if self.hides_empty_batches {
+                    outcome
+                        .records
+                        .retain(|chunk| !batch::peek(chunk).is_ok_and(|info| info.is_without_records()));
+                }
                 if let Some(item) = self.entries[*index].item {
                     self.watch.partitions.end_read(item, &outcome);
                 }
                 self.outcomes[*index] = outcome;
+            }
+            let deferred = pending_slice.deferred.as_ref().and_then(|deferred| deferred.get());
+            for (position, bytes) in deferred.into_iter().flatten() {
+                self.deferred.insert(pending_slice.entries[*position], *bytes);
             }
             false
         });

@@ -85,6 +85,7 @@ impl Responder<'_> {
     /// A new session is dropped, because a client treats a first response without partitions as "no session" and
     /// starts over. An existing session is unchanged, so its next response still reports every pending update.
     pub(super) fn throttled_response(&self, pending_fetch: &mut PendingFetch) -> FetchResponse {
+        pending_fetch.discard_records(&self.context.router);
         if !self.is_incremental {
             drop(self.context.sessions.borrow_mut().take(self.next_position.id));
             self.context.update_fetch_session_metrics();
