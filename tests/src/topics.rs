@@ -135,7 +135,8 @@ pub fn alter_request(kind: i8, name: &str, configs: &[(&str, &str)]) -> Incremen
     IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
 }
 
-fn alter_resource(connection: &mut Connection, kind: i8, name: &str, configs: &[(&str, &str)]) {
+/// Sets configs of a resource of this type.
+pub fn alter_resource(connection: &mut Connection, kind: i8, name: &str, configs: &[(&str, &str)]) {
     let request = alter_request(kind, name, configs);
     let response: IncrementalAlterConfigsResponse =
         connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");

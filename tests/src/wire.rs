@@ -293,25 +293,20 @@ impl Connection {
         max_wait_ms: i32,
     ) -> Result<RequestHeader> {
         let header = self.next_header(ApiKey::Fetch, FETCH_VERSION);
-        let request = FetchRequest {
-            cluster_id: None,
-            replica_id: -1,
-            replica_epoch: -1,
-            max_wait_ms,
-            min_bytes: 1,
-            max_bytes: 8 << 20,
-            isolation_level: 0,
-            session_id: 0,
-            session_epoch: -1,
-            topics: vec![FetchTopic {
-                topic: TopicRef::Name(StrBytes::from(topic.to_string())),
-                partitions: vec![FetchPartition::from_offset(partition, offset, 8 << 20)],
-            }],
-            forgotten_topics: Vec::new(),
-            rack_id: self.rack.clone(),
-        };
+        let request =
+            fetch_request(topic, vec![FetchPartition::from_offset(partition, offset, 8 << 20)], max_wait_ms);
+        let request = FetchRequest { rack_id: self.rack.clone(), ..request };
         self.send_raw(&request.encode(&header)?.to_contiguous())?;
         Ok(header)
+    }
+
+    /// Sends any Fetch request, and returns its whole response.
+    pub fn fetch_all(&mut self, request: &FetchRequest) -> Result<FetchResponse> {
+        let header = self.next_header(ApiKey::Fetch, FETCH_VERSION);
+        let mut reader = self.call(&header, &request.encode(&header)?)?;
+        let response = FetchResponse::decode(&mut reader, FETCH_VERSION)?;
+        ensure!(response.error == ErrorCode::None, "the fetch failed: {:?}", response.error);
+        Ok(response)
     }
 
     /// Reads the response to a request sent with [`Self::send_fetch`].
@@ -324,6 +319,25 @@ impl Connection {
             "the response must have exactly one partition"
         );
         Ok(response.topics.remove(0).partitions.remove(0))
+    }
+}
+
+/// Builds a Fetch request for partitions of one topic, without a session.
+#[must_use]
+pub fn fetch_request(topic: &str, partitions: Vec<FetchPartition>, max_wait_ms: i32) -> FetchRequest {
+    FetchRequest {
+        cluster_id: None,
+        replica_id: -1,
+        replica_epoch: -1,
+        max_wait_ms,
+        min_bytes: 1,
+        max_bytes: 8 << 20,
+        isolation_level: 0,
+        session_id: 0,
+        session_epoch: -1,
+        topics: vec![FetchTopic { topic: TopicRef::Name(StrBytes::from(topic.to_string())), partitions }],
+        forgotten_topics: Vec::new(),
+        rack_id: StrBytes::default(),
     }
 }
 

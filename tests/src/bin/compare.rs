@@ -4,6 +4,9 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chronik_tests::compare::cost::{self, CostPlan};
+use chronik_tests::compare::side::SystemKind;
+use chronik_tests::compare::table::Table;
 use chronik_tests::compare::{Plan, execute, groups, load_names, page};
 use chronik_tests::{lock, panic_text, paths, report};
 use clap::Parser;
@@ -30,9 +33,17 @@ struct Arguments {
     only: Option<String>,
     /// Run only these loads, separated by commas. G, H, G60 and H60 run on three nodes, the transactions on one
     /// and on three, and the others on one.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["only", "nodes"],
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["only", "nodes"], group = "compared",
         value_parser = PossibleValuesParser::new(load_names()))]
     loads: Vec<String>,
+    /// Instead of comparing with Kafka, count what fixed loads cost chronik with each number of --shards. Needs root.
+    /// --only selects one load: small, tail-1, tail-10, large, tls, lag, backlog or compaction.
+    #[arg(long, group = "compared")]
+    cost: bool,
+    /// Numbers of shards for --cost, separated by commas.
+    #[arg(long, value_name = "COUNTS", value_delimiter = ',', default_value = "1,4,16,32", requires = "cost",
+        value_parser = clap::value_parser!(u16).range(1..=128))]
+    shards: Vec<u16>,
     /// Number of times to kill a partition leader in chronik, summed over all rounds. Kafka's leader is
     /// killed a fifth as often.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
@@ -40,8 +51,8 @@ struct Arguments {
     /// GiB of data to write for the restart, compaction and backlog scenarios.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=1000))]
     restart_gib: u64,
-    /// Compare the --loads with this chronik-server instead of Apache Kafka.
-    #[arg(long, value_name = "PATH", requires = "loads", conflicts_with_all = ["only", "nodes"])]
+    /// Compare the --loads with this chronik-server instead of Apache Kafka, or measure its --cost too.
+    #[arg(long, value_name = "PATH", requires = "compared")]
     baseline: Option<PathBuf>,
     /// Also write the results into this section of bench/docs/results.md.
     #[arg(long, value_name = "SECTION")]
@@ -81,18 +92,38 @@ fn main() {
         restart_bytes: arguments.restart_gib << 30,
         baseline: arguments.baseline.and_then(|path| path.canonicalize().ok()),
     };
-    if groups(&plan).is_empty() {
+    let is_known = match arguments.cost {
+        true => plan.only_group.as_deref().is_none_or(|only| cost::load_names().contains(&only)),
+        false => !groups(&plan).is_empty(),
+    };
+    if !is_known {
         exit_with_usage_error("no scenario group has this name; see --help");
     }
     let _machine = lock::machine_exclusive();
     clean_up_on_exit();
-    let table = execute(&plan, report);
+    let table = if arguments.cost { measure_cost(plan, arguments.shards) } else { execute(&plan, report) };
     // If standard output is closed, nobody is reading the table, so the error is ignored.
     let _ = std::io::stdout().write_all(format!("\n{}", table.markdown()).as_bytes());
     if let Some(section) = &arguments.publish {
         let command_line: Vec<String> = std::env::args().skip(1).collect();
         page::publish(section, &command_line, &table).unwrap_or_else(|error| exit_with_usage_error(&error));
     }
+}
+
+fn measure_cost(plan: Plan, shard_counts: Vec<u16>) -> Table {
+    let Plan {
+        nodes,
+        rounds,
+        load_duration,
+        restart_bytes: backlog_bytes,
+        only_group: only_load,
+        baseline,
+        ..
+    } = plan;
+    let plan = CostPlan { nodes, shard_counts, rounds, load_duration, backlog_bytes, only_load, baseline };
+    let mut table = Table::new(SystemKind::Baseline);
+    table.add_note(cost::execute(&plan, report));
+    table
 }
 
 /// Arranges for the brokers' data, which can be gigabytes, to be deleted even if the run fails.

@@ -12,6 +12,7 @@
 //! - [`one`] and [`three_nodes`]: the other scenarios, for one node and for three nodes
 //! - `tiered`: the scenarios of tiered storage
 //! - `mirror`: mirror topics and MirrorMaker 2
+//! - [`cost`]: what chronik alone spends on a load, as its shards grow in number
 //! - `disk`: the performance of the raw disk, without a broker
 //! - [`table`]: medians, ratios and targets; `chart` and [`page`] publish them
 //!
@@ -22,6 +23,7 @@
 
 mod chart;
 mod compaction;
+pub mod cost;
 mod disk;
 mod fixed_rate;
 mod groups;

@@ -1,0 +1,112 @@
+//! The loads whose cost is measured. Each moves a fixed number of records, so that its totals can be compared.
+
+use std::time::{Duration, Instant};
+
+use super::CostPlan;
+use super::counters::{BYTES_IN, BYTES_OUT, Counters, cost_of};
+use super::nodes::{MEMORY_BYTES, Nodes, TIMEOUT};
+use crate::cluster::view::View;
+use crate::process::eventually;
+use crate::topics::{alter, try_create_replicated};
+
+/// A load, which prepares new nodes and returns the cost of its measured part.
+pub(super) struct Load {
+    pub(super) name: &'static str,
+    pub(super) title: &'static str,
+    pub(super) uses_tls: bool,
+    pub(super) run: fn(&Nodes, &CostPlan) -> Counters,
+}
+
+const fn load(name: &'static str, title: &'static str, run: fn(&Nodes, &CostPlan) -> Counters) -> Load {
+    Load { name, title, uses_tls: false, run }
+}
+
+pub(super) const LOADS: [Load; 8] = [
+    load("small", "10,000 keyed records of 256 B per second", |nodes, plan| at_tail(nodes, plan, 0)),
+    load("tail-1", "small records, and 1 group at the tail", |nodes, plan| at_tail(nodes, plan, 1)),
+    load("tail-10", "small records, and 10 groups at the tail", |nodes, plan| at_tail(nodes, plan, 10)),
+    load("large", "20,000 records of 1 KiB per second in large batches, and a consumer", large_batches),
+    Load { uses_tls: true, ..load("tls", "large batches over TLS", large_batches) },
+    load("lag", "a consumer that is a tenth of `memory` behind", |nodes, plan| {
+        catch_up(nodes, plan.backlog_bytes.min(MEMORY_BYTES / 10), 0)
+    }),
+    load("backlog", "the second consumer of a backlog", |nodes, plan| catch_up(nodes, plan.backlog_bytes, 1)),
+    load("compaction", "compaction of a partition that has each key twice", compaction),
+];
+
+const PARTITIONS: i32 = 96;
+const SMALL: &str = "-t t --client native -c 2000 -s 256 --key-pattern random --linger-ms 2 -w 0s";
+const LARGE: &str = "-t t --client native -c 4000 -s 1024 --linger-ms 10 --batch-size 131072 -w 0s";
+
+/// Compaction has ended once it has read nothing for this long. Its rounds are about a second apart.
+const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
+
+fn create_topic(nodes: &Nodes, partitions: i32, configs: &[(&str, &str)]) {
+    let replicas = nodes.iter().len();
+    let code = try_create_replicated(&mut nodes.connect(), "t", partitions, replicas as i16, configs);
+    assert_eq!(code, 0, "cannot create the topic");
+    let is_in_sync =
+        |view: View| view.topics.get("t").is_some_and(|all| all.values().all(|one| one.all_in_sync()));
+    eventually("all replicas are in sync", TIMEOUT, || View::fetch(&nodes.address()).is_ok_and(is_in_sync));
+}
+
+/// Returns the flags that send `rate` records per second for the plan's duration.
+fn at_rate(plan: &CostPlan, rate: u64) -> String {
+    format!("--rate-limit {rate} -n {} -d 1h", rate * plan.load_duration.as_secs())
+}
+
+fn at_tail(nodes: &Nodes, plan: &CostPlan, groups: u32) -> Counters {
+    create_topic(nodes, PARTITIONS, &[]);
+    let _consumers = Vec::from_iter((0..groups).map(|number| {
+        let group = format!("group-{number}");
+        nodes.spawn_bench(&group, &format!("-t t -m consume -c 1 -w 0s -d 1h --consumer-group {group}"))
+    }));
+    let produce_and_deliver = |flags: &str| {
+        nodes.bench(&format!("{SMALL} {flags}"));
+        let bytes = nodes.metric(BYTES_IN) * f64::from(groups);
+        eventually("each group has all records", TIMEOUT, || nodes.metric(BYTES_OUT) >= bytes);
+    };
+    produce_and_deliver("-n 1000");
+    cost_of(nodes, || produce_and_deliver(&at_rate(plan, 10_000)))
+}
+
+fn large_batches(nodes: &Nodes, plan: &CostPlan) -> Counters {
+    create_topic(nodes, PARTITIONS, &[]);
+    cost_of(nodes, || nodes.bench(&format!("{LARGE} -m end-to-end {}", at_rate(plan, 20_000))))
+}
+
+/// Writes `bytes`, and measures the consumer that reads them after `earlier_consumers` others.
+fn catch_up(nodes: &Nodes, bytes: u64, earlier_consumers: usize) -> Counters {
+    create_topic(nodes, PARTITIONS, &[]);
+    let count = bytes / 1_024;
+    nodes.bench(&format!("{LARGE} -n {count} -d 1h"));
+    let consume = || nodes.bench(&format!("-t t -m consume --client native -c 1 -w 0s -n {count} -d 1h"));
+    (0..earlier_consumers).for_each(|_| consume());
+    cost_of(nodes, consume)
+}
+
+fn compaction(nodes: &Nodes, plan: &CostPlan) -> Counters {
+    let bytes = plan.backlog_bytes / 8;
+    let segment_bytes = (bytes / 16).max(1 << 20).to_string();
+    create_topic(nodes, 1, &[("segment.bytes", &segment_bytes), ("min.cleanable.dirty.ratio", "0.01")]);
+    let keys = bytes / 2 / 128;
+    for _ in 0..2 {
+        nodes.bench(&format!(
+            "-t t --client native -c 4000 -s 100 --key-pattern sequential -w 0s -n {keys} -d 1h"
+        ));
+    }
+    cost_of(nodes, || {
+        alter(&mut nodes.connect(), "t", &[("cleanup.policy", "compact")]);
+        let (mut read_bytes, mut changed_at) = (0.0, Instant::now());
+        eventually("compaction has ended", TIMEOUT, || {
+            // Every request for the metrics is counted as cost too.
+            std::thread::sleep(Duration::from_millis(500));
+            let now_bytes = nodes.metric("chronik_compaction_bytes_total");
+            if now_bytes > std::mem::replace(&mut read_bytes, now_bytes) {
+                changed_at = Instant::now();
+            }
+            let has_compacted = nodes.iter().all(|node| node.metric("chronik_compactions_total") > 0.0);
+            has_compacted && changed_at.elapsed() > COMPACTION_PAUSE
+        });
+    })
+}
