@@ -152,6 +152,11 @@ impl World {
         Ok(())
     }
 
+    /// Returns whether a node's present process has been given another bucket.
+    pub(crate) fn has_other_bucket(&self, node: usize) -> bool {
+        self.store.uses_other_bucket.get(&(node, self.nodes[node].start_count)) == Some(&true)
+    }
+
     /// Returns whether a request goes to another bucket. That is decided at the first request of each process,
     /// unless the process creates the cluster's identity object.
     fn uses_other_bucket(&mut self, node: usize, start_count: u64, request: &StoreRequest) -> bool {

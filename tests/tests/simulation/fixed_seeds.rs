@@ -13,6 +13,13 @@ fn an_overloaded_leader_is_replaced() {
     }
 }
 
+/// In this run, a node with another bucket hands over its partitions during the congestion.
+#[test]
+fn a_handover_for_the_store_is_not_blamed_on_congestion() {
+    run(&RunPlan::with_lasting_fault(147_680_939_501_570, LastingFault::Congestion))
+        .unwrap_or_else(|reason| panic!("{reason}"));
+}
+
 /// In this run, a follower forgets its silent leader, but cannot start an election yet.
 #[test]
 fn a_lost_leader_is_reported_without_an_election() {

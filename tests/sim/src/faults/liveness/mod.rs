@@ -233,7 +233,8 @@ impl World {
         for (&group, &ObservedLeader { node, term, .. }) in &self.liveness.established_leaders {
             let found = self.leadership_on(node, group);
             let is_deleted = (0..self.nodes.len()).any(|one| self.leadership_on(one, group).is_none());
-            if found != Some(Leadership::Leader { term }) && !is_deleted {
+            // A node that cannot use the cluster's store hands its partitions over.
+            if found != Some(Leadership::Leader { term }) && !is_deleted && !self.has_other_bucket(node) {
                 return Err(format!(
                     "congestion has deposed node {node}, which led group {group} in term {}: {found:?}",
                     term.0
