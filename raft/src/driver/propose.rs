@@ -53,7 +53,7 @@ impl Driver {
         match result {
             Ok(_) => {
                 self.counters.proposals += 1;
-                self.wake(slot);
+                self.wake_for_proposal(slot);
                 self.mark_dirty(slot);
             }
             Err(ProposeError::Full) => self.counters.proposals_full += 1,

@@ -164,6 +164,14 @@ impl Driver {
         self.update_awake(slot);
     }
 
+    /// Wakes a leader. If it was quiescent, its next proposal is probably far off, so its first heartbeat offers to quiesce
+    /// again. That heartbeat is needed anyway, because it carries the commit index.
+    pub(super) fn wake_for_proposal(&mut self, slot: usize) {
+        let idle_ticks = if self.group_at(slot).is_quiescent() { self.config.rest_ticks } else { 0 };
+        self.wake(slot);
+        self.group_at(slot).quiescence = Quiescence::Awake { idle_ticks };
+    }
+
     /// Updates the quiescence state after raft-rs has handled a message.
     pub(super) fn update_quiescence(&mut self, slot: usize, pre_step: &PreStepState) {
         let now_ms = self.now_ms;

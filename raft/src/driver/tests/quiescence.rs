@@ -78,6 +78,30 @@ fn leader_becomes_quiescent_once_all_its_followers_are() {
 }
 
 #[test]
+fn the_first_heartbeat_after_a_lone_proposal_offers_to_quiesce_again() {
+    let mut now_ms = 0;
+    let mut replica = quiescent_leader(&mut now_ms);
+    replica
+        .driver
+        .propose(GROUP, Proposal { kind: EntryKind::Batch, data: batch_bytes(0, 1, 1, 5) })
+        .unwrap();
+    replica.run_step();
+    for from in [2, 3] {
+        replica.step(Message { index: 2, ..response_message(MessageType::MsgAppendResponse, from) }).unwrap();
+    }
+    replica.run_step();
+    replica.out.heartbeats.clear();
+    while replica.out.heartbeats.is_empty() {
+        now_ms += 30;
+        replica.driver.tick(now_ms);
+        replica.run_ready_loop();
+    }
+    let offers =
+        replica.out.heartbeats.iter().map(|outgoing| (outgoing.message.reject, outgoing.message.commit));
+    assert_eq!(Vec::from_iter(offers), [(true, 2); 2]);
+}
+
+#[test]
 fn responses_to_an_earlier_offer_are_ignored() {
     let mut now_ms = 0;
     let mut replica = leader();
