@@ -317,7 +317,7 @@ impl FrameReceiver {
             Ok(None) => return Ok(false),
             Err(error) => return ignore_transient_error(&error).map(|()| false),
         };
-        // SAFETY: the kernel has written `count` bytes into that space.
+        // SAFETY: the transport has written `count` bytes into that space.
         let frame = unsafe { self.decoder.direct_received(count) }?;
         self.ready.extend(frame);
         session.record_received(count, self.decoder.is_within_frame(), self.has_ready());

@@ -10,6 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -160,10 +161,10 @@ impl Transport {
     }
 
     /// Receives the available bytes directly into `space`, at most `BYTES_PER_YIELD`. Returns `None` if
-    /// nothing is available or the connection uses TLS, and 0 at end-of-file.
+    /// the caller must use [`Self::poll_read`] instead, and 0 at end-of-file.
     pub(crate) fn receive_direct(&self, space: &mut [MaybeUninit<u8>]) -> io::Result<Option<usize>> {
-        if self.tls.is_some() {
-            return Ok(None);
+        if let Some(tls) = &self.tls {
+            return self.decrypt_direct(&mut tls.borrow_mut(), space);
         }
         let length = space.len().min(BYTES_PER_YIELD);
         let space = &mut space[..length];
@@ -172,6 +173,40 @@ impl Transport {
             Err(Errno::AGAIN | Errno::INTR) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Receives no more ciphertext than `space` holds, so that all its plaintext fits.
+    fn decrypt_direct(&self, tls: &mut Tls, space: &mut [MaybeUninit<u8>]) -> io::Result<Option<usize>> {
+        with_shard_buffer(&INCOMING, |ciphertext: &mut Vec<u8>| {
+            let (buffered_length, length) = (tls.tail.len(), space.len().min(ciphertext.len()));
+            if !tls.is_open() || tls.is_ended || length < buffered_length + 2 * RECORD_BYTES {
+                return Ok(None);
+            }
+            let free = &mut ciphertext[buffered_length..length];
+            let count =
+                match self.socket.with_descriptor(|descriptor| recv(descriptor, free, RecvFlags::DONTWAIT)) {
+                    Ok((_, 0)) => return Ok(Some(0)),
+                    Ok((_, count)) => count,
+                    Err(Errno::AGAIN | Errno::INTR) => return Ok(None),
+                    Err(error) => return Err(error.into()),
+                };
+            ciphertext[..buffered_length].copy_from_slice(&tls.tail);
+            let store = |at: Range<usize>, payload: &[u8]| {
+                space.get_mut(at)?.iter_mut().zip(payload).for_each(|(space, byte)| _ = space.write(*byte));
+                Some(())
+            };
+            let received = tls.receive_with(&mut ciphertext[..buffered_length + count], store);
+            received
+                .map(|count| (count > 0).then_some(count))
+                .map_err(|failure| self.send_alert(tls, failure))
+        })
+    }
+
+    /// Sends the alert after a failure, on a best-effort basis.
+    fn send_alert(&self, tls: &mut Tls, failure: TlsFailure) -> io::Error {
+        let _ = self.try_write(tls.unsent());
+        tls.discard_unsent();
+        io::Error::new(io::ErrorKind::InvalidData, failure)
     }
 
     /// Receives once and decrypts the complete records. Returns `None` at end-of-file.
@@ -198,12 +233,7 @@ impl Transport {
             match tls.receive(&mut ciphertext[..buffered_length + count], plaintext) {
                 Ok(0) if tls.is_ended => Poll::Ready(Ok(None)),
                 Ok(count) => Poll::Ready(Ok(Some(count))),
-                Err(failure) => {
-                    // Send the alert on a best-effort basis.
-                    let _ = self.try_write(tls.unsent());
-                    tls.discard_unsent();
-                    Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, failure)))
-                }
+                Err(failure) => Poll::Ready(Err(self.send_alert(&mut tls, failure))),
             }
         })
     }
@@ -313,6 +343,11 @@ impl Transport {
     /// Whether there is currently nothing to read, not even end-of-file.
     pub(crate) fn has_nothing_to_read(&self) -> bool {
         self.socket.has_nothing_to_read()
+    }
+
+    /// Returns the number of bytes that have arrived and were not read yet.
+    pub(crate) fn unread_bytes(&self) -> u64 {
+        self.socket.with_descriptor(|descriptor| rustix::io::ioctl_fionread(descriptor)).unwrap_or(0)
     }
 
     /// Whether the peer has closed or reset the connection, even if input is still unread.

@@ -4,6 +4,7 @@
 //! calls, the state holds the ciphertext that the socket has not accepted yet. It also holds at most one
 //! incomplete record, or one incomplete handshake message of up to [`HANDSHAKE_BYTES_MAX`].
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use rustls::client::{ClientConnectionData, UnbufferedClientConnection};
@@ -165,6 +166,13 @@ impl Tls {
     /// # Errors
     /// If the peer violates the protocol or is rejected. The alert for the peer is then queued in `outgoing_ciphertext`.
     pub fn receive(&mut self, input: &mut [u8], plaintext: &mut [u8]) -> Result<usize, TlsFailure> {
+        self.receive_with(input, |at: Range<usize>, payload: &[u8]| {
+            plaintext.get_mut(at).map(|space| space.copy_from_slice(payload))
+        })
+    }
+
+    /// Like [`Self::receive`]. `store` puts a payload at a range of the plaintext, unless there is no space.
+    pub(super) fn receive_with(&mut self, input: &mut [u8], store: impl Store) -> Result<usize, TlsFailure> {
         if !self.has_started && !input.is_empty() {
             self.has_started = true;
             if input[0] != HANDSHAKE_RECORD {
@@ -172,7 +180,7 @@ impl Tls {
             }
         }
         let mut step = ReceivePass::new(&mut self.outgoing_ciphertext);
-        let outcome = with_engine!(&mut self.side, engine => step.run(&mut **engine, input, plaintext));
+        let outcome = with_engine!(&mut self.side, engine => step.run(&mut **engine, input, store));
         if let Err(failure) = outcome {
             with_engine!(&mut self.side, engine => step.queue_alert(&mut **engine, input));
             return Err(self.fail(failure));
@@ -227,6 +235,11 @@ impl Tls {
     }
 }
 
+/// The destination of decrypted payloads.
+pub(super) trait Store: FnMut(Range<usize>, &[u8]) -> Option<()> {}
+
+impl<F: FnMut(Range<usize>, &[u8]) -> Option<()>> Store for F {}
+
 /// The common interface of rustls's client and server connections.
 trait Engine {
     type Data;
@@ -268,7 +281,7 @@ impl<'a> ReceivePass<'a> {
         &mut self,
         engine: &mut E,
         input: &mut [u8],
-        plaintext: &mut [u8],
+        mut store: impl Store,
     ) -> Result<(), TlsFailure> {
         loop {
             let UnbufferedStatus { mut discard, state } = engine.process(&mut input[self.consumed_bytes..]);
@@ -281,9 +294,7 @@ impl<'a> ReceivePass<'a> {
                         let record = record?;
                         discard += record.discard;
                         let end = self.plaintext_bytes + record.payload.len();
-                        let space =
-                            plaintext.get_mut(self.plaintext_bytes..end).ok_or(TlsFailure::Unexpected)?;
-                        space.copy_from_slice(record.payload);
+                        store(self.plaintext_bytes..end, record.payload).ok_or(TlsFailure::Unexpected)?;
                         self.plaintext_bytes = end;
                     }
                 }
