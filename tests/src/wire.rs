@@ -262,6 +262,13 @@ impl Connection {
         Ok(response.topics.remove(0).partitions.remove(0))
     }
 
+    /// Sends a Produce request for any number of partitions, and returns its response.
+    pub fn produce_all(&mut self, request: ProduceRequest) -> Result<ProduceResponse> {
+        let header = self.next_header(ApiKey::Produce, PRODUCE_VERSION);
+        let mut reader = self.call(&header, &request.encode(&header)?)?;
+        Ok(ProduceResponse::decode(&mut reader, header.api_version)?)
+    }
+
     /// Sends InitProducerId for an idempotent producer and returns the new producer id.
     pub fn init_producer_id(&mut self) -> i64 {
         let request =

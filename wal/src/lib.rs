@@ -57,6 +57,8 @@ pub mod producer_state;
 pub mod recovery;
 pub mod reshard;
 pub mod shard_wal;
+#[doc(hidden)]
+pub mod shared_wal;
 pub mod tail;
 #[cfg(test)]
 pub(crate) mod test_batch;

@@ -23,6 +23,8 @@ mod former;
 
 pub use chronik_text::suggest;
 pub mod group;
+#[doc(hidden)]
+pub mod io;
 pub mod layers;
 pub mod schema_validation;
 pub mod scrub;

@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn every_row_parses_and_every_default_is_valid() {
         assert_eq!(topic_configs().len(), 46);
-        assert_eq!(broker_configs().len(), 365);
+        assert_eq!(broker_configs().len(), 369);
         for definition in topic_configs().iter().chain(broker_configs()) {
             let Some(default) = definition.default else { continue };
             if matches!(definition.support, Support::Node(_)) {

@@ -94,6 +94,7 @@ use self::remote::StoreRequester;
 pub use self::remote::{StoreCounters, TieringLimits};
 use self::tiering::Tiering;
 pub use self::tiering::{PartitionObjects, TieringStats};
+use chronik_core_config::io::IoConfig;
 use chronik_core_coordinator::GroupRequest;
 use chronik_core_coordinator::modern::FastHeartbeat;
 use chronik_core_coordinator::share::{Operation, ShareMessage, ShareState};
@@ -119,6 +120,7 @@ pub struct Shard {
     creation: PartitionCreation,
     caching: Caching,
     pacing: CommitPacing,
+    io_config: IoConfig,
     health: fitness::HealthMonitor,
     /// The controller, which runs the metadata quorum. Shard 0 only.
     controller: Option<ControllerHost>,
@@ -143,7 +145,7 @@ impl Shard {
                 self.context.wal.on_write_done(write_number);
                 self.health.disk.write_done(now.mono_ms - self.pacing.write_started_ms);
                 self.pacing.write_done(now.mono_ms);
-                self.context.metrics.wal_writes_spaced.add(u64::from(self.pacing.interval_ms() > 0));
+                self.context.metrics.wal_writes_spaced.add(u64::from(self.is_spacing_wal_writes()));
                 self.context.driver.on_durable(write_number);
                 self.clients.on_wal_durable();
                 self.storage.on_wal_durable(&mut self.context, write_number);

@@ -68,6 +68,8 @@ impl PinnedBytes {
 pub(super) struct MemoryUse {
     /// Bytes proposed since Raft's ready state was last polled. Neither the WAL nor the tails count them yet.
     pub(super) proposed_bytes: u64,
+    /// Bytes of batches that consumers have yet to take from their marks (`clients/fetch/appended.rs`).
+    pub(super) marked_bytes: std::sync::Arc<std::sync::atomic::AtomicUsize>,
     /// Bytes of produced batches that wait before they are proposed (`clients/waiting_batches.rs`).
     pub(super) held_bytes: u64,
     /// Bytes of produced batches that a helper thread is validating, and of the batches queued behind them

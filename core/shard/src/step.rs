@@ -8,7 +8,9 @@
 //! Group commit needs no timer: while one WAL write is in flight, the data for the next one accumulates. Only
 //! write caching and throttling (`CommitPacing`) delay a write.
 
+use chronik_core_config::io::IoConfig;
 use chronik_core_metadata::image;
+use chronik_net_codec::peer_protocol::RECOVERY_FROM;
 use chronik_raft::driver::{DriverOutput, Installed, Outgoing};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::{EntryKind, LogEntry};
@@ -149,7 +151,27 @@ impl Shard {
     /// Returns whether WAL writes are spaced, because the machine throttles the shard.
     #[must_use]
     pub fn is_spacing_wal_writes(&self) -> bool {
-        self.pacing.interval_ms() > 0
+        self.wal_spacing_ms() > 0
+    }
+
+    fn wal_spacing_ms(&self) -> u64 {
+        self.pacing.interval_ms().min(self.io_config.wal_spacing_ms_max)
+    }
+
+    /// Returns the broker configs of disk scheduling.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn io_config(&self) -> IoConfig {
+        self.io_config
+    }
+
+    /// Returns whether WAL writes may go to the shared WAL, which the build of an older member could not recover.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_share_wal_writes(&self) -> bool {
+        self.io_config.shares_wal_writes
+            && self.context.is_serving()
+            && self.context.older_protocol_versions.values().all(|version| *version >= RECOVERY_FROM)
     }
 
     /// Returns when the next WAL write may start, if it is delayed.
@@ -158,7 +180,7 @@ impl Shard {
         if wal.in_flight().is_some() || !wal.has_pending() {
             return None;
         }
-        let paced_ms = if wal.pending_bytes() < PACED_BYTES_MAX { self.pacing.interval_ms() } else { 0 };
+        let paced_ms = if wal.pending_bytes() < PACED_BYTES_MAX { self.wal_spacing_ms() } else { 0 };
         let cached_ms = if wal.can_delay_write() { CACHED_WRITE_EVERY_MS } else { 0 };
         Some(self.pacing.write_started_ms + paced_ms.max(cached_ms))
             .filter(|until_ms| self.context.now.mono_ms < *until_ms)

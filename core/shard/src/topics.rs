@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use chronik_core_config::broker::BrokerConfig;
+use chronik_core_config::io::IoConfig;
 use chronik_core_config::topic::TopicConfig;
 use chronik_core_coordinator::share::ShareCoordinator;
 use chronik_core_metadata::balancer::{self, PartitionKey};
@@ -42,6 +43,7 @@ impl Shard {
         let previous_config = self.context.config.clone();
         if !Arc::ptr_eq(&self.context.config, &snapshot.config) {
             self.context.config = snapshot.config.clone();
+            self.io_config = IoConfig::resolve(&snapshot.layers);
             self.coordinators.configure(&self.context);
         }
         let has_new_exclusions = snapshot.has_new_exclusions(&self.context.snapshot);

@@ -219,12 +219,34 @@ fn shards(families: &mut Families, view: &NodeView, replies: &Replies) {
         "WAL writes that were spaced apart because a busy or throttled CPU or disk repeatedly stalled the shard.",
     );
     add_per_shard(families, view, |metrics| &metrics.wal_writes_spaced);
+    families.counter(
+        "chronik_shared_wal_writes_total",
+        "WAL writes that needed no sync of their own, because the node's shared WAL made them durable.",
+    );
+    add_per_shard(families, view, |metrics| &metrics.shared_wal_writes);
+    families
+        .counter(
+            "chronik_shared_wal_syncs_total",
+            "Syncs of the shared WAL, each for the WAL writes of several shards.",
+        )
+        .set(vec![], sum(view, |metrics| &metrics.shared_wal_syncs));
+    families
+        .counter("chronik_shared_wal_bytes_total", "Bytes written to the shared WAL.")
+        .set(vec![], sum(view, |metrics| &metrics.shared_wal_bytes));
     families
         .counter(
             "chronik_background_io_wait_seconds_total",
             "Time that background I/O has waited so that WAL writes stay fast, summed over all threads.",
         )
         .set_float(vec![], sum(view, |metrics| &metrics.background_wait_us) as f64 / 1e6);
+    families
+        .gauge(
+            "chronik_background_io_window_bytes",
+            "Bytes of background I/O that were last allowed in flight beside the WAL writes. 8 MiB means no limit.",
+        )
+        .set(vec![], sum(view, |metrics| &metrics.background_window_bytes));
+    families.counter("chronik_produce_coalescing_pauses_total", "Pauses in which a connection's Produce requests to many shards have accumulated, to be dispatched together.");
+    add_per_shard(families, view, |metrics| &metrics.coalescing_pauses);
     families.gauge("chronik_shard_leaders", "Partitions that the shard leads.");
     add_per_shard_report(families, replies, |totals| totals.leaders as u64);
     families.gauge("chronik_shard_partitions", "Partition replicas on the shard.");
@@ -424,6 +446,18 @@ fn traffic(families: &mut Families, view: &NodeView) {
         "Bytes of fetched records that were read ahead from files before the fetch arrived.",
     );
     add_per_shard(families, view, |metrics| &metrics.read_ahead_bytes);
+    families
+        .gauge(
+            "chronik_read_cache_bytes",
+            "Memory that holds the newest records for consumers that fall behind.",
+        )
+        .set(vec![], sum(view, |metrics| &metrics.read_cache_bytes));
+    families
+        .counter(
+            "chronik_read_cache_hit_bytes_total",
+            "Bytes of records that were read from the read cache instead of a file.",
+        )
+        .set(vec![], sum(view, |metrics| &metrics.read_cache_hit_bytes));
     families
         .counter("chronik_segments_reused_total", "Log segments that reused the file of a deleted segment.");
     add_per_shard(families, view, |metrics| &metrics.segments_reused);

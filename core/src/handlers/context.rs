@@ -158,6 +158,8 @@ pub struct Connection {
     pub quotas: ClientQuotas,
     /// Time to mute the connection. Set while a request is dispatched and consumed immediately afterwards.
     pub mute_ms: u64,
+    /// Time for which further requests may accumulate. Set while a request is dispatched and consumed immediately afterwards.
+    pub(super) coalescing_ms: u64,
     pub(super) affinity: Affinity,
     /// The shard that the connection should move to. Set while a request is dispatched and consumed
     /// immediately afterwards.
@@ -186,6 +188,7 @@ impl Connection {
             telemetry: None,
             quotas: ClientQuotas::default(),
             mute_ms: 0,
+            coalescing_ms: 0,
             affinity: Affinity::default(),
             destination: None,
             wide_request: None,

@@ -105,6 +105,9 @@ impl Service for BrokerService {
         if mute_ms > 0 {
             slot.mute(mute_ms);
         }
+        if slot.coalesce_next_requests(std::mem::take(&mut connection.coalescing_ms)) {
+            self.0.metrics.coalescing_pauses.add(1);
+        }
         if let Some(shard) = connection.destination.take()
             && self.0.can_accept_connection(shard)
         {

@@ -500,7 +500,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     );
     assert!(topic.iter().find(|config| &*config.name == "retention.ms").unwrap().documentation.is_some());
     let broker = describe(&fixture, 4, "1", None).unwrap();
-    assert_eq!(broker.len(), 365);
+    assert_eq!(broker.len(), 369);
     assert_eq!(
         described_config(&broker, "num.partitions"),
         (some_value("4"), 4, 3, true, vec![synonym("num.partitions", 4), synonym("num.partitions", 5)])

@@ -142,7 +142,7 @@ impl NoticeHandler<'_> {
         published: &ArcSwap<Snapshot>,
         metrics: &[Arc<ShardMetrics>],
         history: &History,
-        start_needed_threads: impl Fn(),
+        mut run_periodic_work: impl FnMut(),
     ) -> Result<StopSignal, StartError> {
         let (mut trimmer, mut trim_checked_at, mut certificates_checked_at) =
             (Trimmer::new(), Instant::now(), Instant::now());
@@ -154,7 +154,7 @@ impl NoticeHandler<'_> {
                 Ok(Notice::Stop(name)) => return Ok(name),
                 Err(RecvTimeoutError::Timeout) => {
                     sampler.sample(Instant::now());
-                    start_needed_threads();
+                    run_periodic_work();
                     if trim_checked_at.elapsed() < TRIM_CHECK_INTERVAL {
                         continue;
                     }

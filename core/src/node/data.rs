@@ -15,6 +15,7 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::recovery::{Recovered, recover};
 use chronik_wal::reshard::{finish_switch, reshard};
 use chronik_wal::shard_wal::{PARTITIONS, WalConfig, WalError};
+use chronik_wal::shared_wal::{remove_shared_wal, shared_wal_path};
 use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
 use chronik_wal::write_cache::restore_cache;
 use rand::SeedableRng;
@@ -230,6 +231,10 @@ pub(super) fn open_shards_with(
     super::outdated::check(disk, &setup.data_dir)?;
     let params = shard_params(setup, identity);
     let (wals, log, builder) = recover_and_verify(disk, setup, identity, &params)?;
+    let configs = Vec::from_iter(params.iter().map(|shard| shard.wal.clone()));
+    remove_shared_wal(disk, &configs).map_err(|error| {
+        OpenError::from(WalError::io("removal", &shared_wal_path(&configs[0].directory))(error))
+    })?;
     let mut recovered = in_parallel(params.iter().zip(wals), setup.recovery_threads, |(seed, wal)| {
         restore_cache(disk, &seed.wal, wal)
     })?;

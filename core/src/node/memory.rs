@@ -3,10 +3,13 @@
 //!
 //! Each shard gets a fixed part of the budget, so that no counter is shared on the hot path.
 //!
-//! Invariant: unless the budget is so small that the minimum limits apply, the limits add up to less than the
-//! budget. The rest is for metadata, partitions, groups and the allocator.
+//! Invariant: unless the budget is so small that the minimum limits apply, the limits add up to at most
+//! [`PLANNED_PERCENT`] of the budget. The rest is for metadata, partitions, groups and the allocator. The read cache gets only
+//! what the process leaves unused of that percentage.
 
 use std::path::{Path, PathBuf};
+
+use chronik_wal::partition::ReadCache;
 
 use crate::handlers::wide_requests::WideRequestBudget;
 use crate::shard::{ShardLimits, TieringLimits};
@@ -19,9 +22,15 @@ const PRODUCER_BYTES: u64 = 300;
 /// computed from this value.
 const SHARD_BYTES_MIN: u64 = 32 << 20;
 
+/// The part of the budget that the node plans to use.
+const PLANNED_PERCENT: u64 = 85;
+
 /// The memory that a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
+    /// The `memory` setting.
+    node_bytes: u64,
+    /// That without the part for tiered storage.
     total_bytes: u64,
     /// The part of one shard, without `store_bytes`.
     shard_bytes: u64,
@@ -53,6 +62,7 @@ impl MemoryBudget {
 
     fn new(total_bytes: u64, shards: u16) -> Self {
         Self {
+            node_bytes: total_bytes,
             total_bytes,
             shard_bytes: (total_bytes / u64::from(shards)).max(SHARD_BYTES_MIN),
             store_bytes: 0,
@@ -66,6 +76,7 @@ impl MemoryBudget {
             total_bytes: self.total_bytes / 8 * 7,
             shard_bytes: self.shard_bytes - store_bytes,
             store_bytes,
+            ..self
         }
     }
 
@@ -90,6 +101,15 @@ impl MemoryBudget {
             }),
             ..limits
         }
+    }
+
+    /// Limits the read cache by what the rest of the process uses now. Call this regularly.
+    pub(super) fn fit_read_cache(&self, cache: &ReadCache) {
+        cache.set_bytes_max(self.read_cache_bytes(anonymous_bytes().saturating_sub(cache.bytes())));
+    }
+
+    fn read_cache_bytes(&self, other_bytes: u64) -> u64 {
+        (self.node_bytes / 8).min((self.node_bytes / 100 * PLANNED_PERCENT).saturating_sub(other_bytes))
     }
 
     /// Returns the per-shard budget for requests.
@@ -136,6 +156,13 @@ impl MemoryBudget {
     pub(super) fn connections_max(&self) -> usize {
         usize::try_from(self.total_bytes / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX)
     }
+}
+
+/// Returns the resident memory of this process that no file backs, or 0 if that is unknown.
+fn anonymous_bytes() -> u64 {
+    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages = |field| text.split(' ').nth(field).and_then(|count| count.parse::<u64>().ok()).unwrap_or(0);
+    pages(1).saturating_sub(pages(2)) * rustix::param::page_size() as u64
 }
 
 /// Returns the lowest memory limit of this process's cgroups, or the machine's memory if that is lower.
@@ -194,10 +221,20 @@ mod tests {
             let node_total_bytes =
                 shard_total_bytes * u64::from(shards) + budget.connections_max() as u64 * CONNECTION_BYTES;
             assert!(
-                node_total_bytes <= (mib << 20) / 100 * 85,
+                node_total_bytes <= (mib << 20) / 100 * PLANNED_PERCENT,
                 "the limits add up to {node_total_bytes} bytes, too much for a budget of {mib} MiB with {shards} shards"
             );
         }
+    }
+
+    #[test]
+    fn the_read_cache_yields_to_other_uses_and_ignores_the_number_of_shards() {
+        for budget in [MemoryBudget::new(800 << 20, 1), MemoryBudget::new(800 << 20, 16).with_store()] {
+            let cache_mib =
+                [0, 580, 640, 700].map(|other_mib| budget.read_cache_bytes(other_mib << 20) >> 20);
+            assert_eq!(cache_mib, [100, 100, 40, 0]);
+        }
+        assert!(anonymous_bytes() > 0);
     }
 
     #[test]

@@ -57,6 +57,7 @@ use crate::config::server::ServerConfig;
 use crate::runtime::directory_watch::{DirectoryWatch, replaced_path};
 #[doc(hidden)]
 pub use crate::runtime::peers::Notice;
+use crate::runtime::shared_wal::SharedWal;
 use crate::security::connection_rate::ConnectionRates;
 use chronik_core_web::NodeHandle;
 
@@ -79,7 +80,7 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
     let directories = DirectoryWatch::start(&locks, is_wal_disk_full).map_err(StartError::Admin)?;
     let (notice_sender, inbox) = mpsc::channel();
     let shared = SharedState::new(opened.snapshot.clone(), directories);
-    let shards = RunningShards::start(config, &mut opened, &shared, &notice_sender)?;
+    let mut shards = RunningShards::start(config, &mut opened, &shared, &notice_sender)?;
     // ORDER: accept peer connections only after every shard is ready to receive their messages.
     let (peer_port, network) = opened.network.take().unzip();
     let peer_acceptor = peer_port
@@ -145,6 +146,8 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
                 console.attach_node(node);
             }
             notices.wait_for_stop(&shared.snapshot, &metrics, &shared.history, || {
+                opened.memory.fit_read_cache(&opened.read_cache);
+                shards.shared_wal.iter_mut().for_each(SharedWal::start_if_needed);
                 registry.follow_if_on();
                 shared.balancer.run_if_controller();
             })

@@ -46,6 +46,7 @@ use crate::runtime::password_thread::PasswordThread;
 use crate::runtime::peers::{Notice, PeerNetwork, Peers};
 use crate::runtime::pump::{MailboxItem, Pump, ShutdownProgress, run_mailbox};
 use crate::runtime::router::{Router, flush_outgoing};
+use crate::runtime::shared_wal::UnboundSide;
 use crate::security::NodeSecurity;
 
 /// Maximum time that shutdown waits for in-flight responses before it closes connections. By then no request
@@ -84,6 +85,8 @@ pub struct ShardTask {
     pub disk: Arc<dyn Disk>,
     /// The shard's counters for the I/O scheduler.
     pub(crate) load: SharedLoad,
+    /// The shard's access to the shared WAL, if the node has one.
+    pub(crate) shared_wal: Option<UnboundSide>,
     /// Checks the node's directories for health reports.
     pub(crate) directories: DirectoryWatch,
     /// The object store.
@@ -137,6 +140,7 @@ impl ShardTask {
             memory,
             disk,
             load,
+            shared_wal,
             directories,
             store,
             store_settings,
@@ -169,6 +173,7 @@ impl ShardTask {
         wal_to_mark.iter().for_each(|wal| mark_wal(&*disk, wal, opening_write));
         let mailbox = unbound_mailbox.bind().map_err(error_to_string)?;
         let sockets = sockets.bind().map_err(error_to_string)?;
+        let shared_wal = shared_wal.map(UnboundSide::bind).transpose().map_err(error_to_string)?;
         let own_sender = &senders[usize::from(params.shard.0)];
         let helpers = start_threads(params.shard, JobClass::Request, own_sender).map_err(error_to_string)?;
         chronik_net::rt::writev::enable_sendfile(chronik_wal::disk::backing_file_of);
@@ -251,6 +256,7 @@ impl ShardTask {
         let marker_disk = disk.clone();
         pump.on_outdated = Box::new(move |reason| exit_outdated(&*marker_disk, &params.data_dir, reason));
         pump.load = load;
+        pump.shared_wal = shared_wal;
         pump.registry = registry;
         pump.queues = JobQueues::new(params.shard, own_sender.clone());
         pump.uses_dsync = uses_dsync;

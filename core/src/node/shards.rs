@@ -24,6 +24,7 @@ use crate::metadata::snapshot::Snapshot;
 use crate::runtime::directory_watch::DirectoryWatch;
 use crate::runtime::peers::Notice;
 use crate::runtime::pump::{MailboxItem, ShutdownProgress};
+use crate::runtime::shared_wal::SharedWal;
 
 /// Maximum number of cross-shard messages in a shard's mailbox. Senders queue any excess in order.
 const MAILBOX_CAPACITY: usize = 2_048;
@@ -64,6 +65,7 @@ pub(super) struct RunningShards {
     pub(super) client_sockets: Vec<Sender<Accepted>>,
     /// Empty on a standalone node.
     pub(super) peer_sockets: Vec<Sender<Accepted>>,
+    pub(super) shared_wal: Option<SharedWal>,
     wal_directories: Vec<PathBuf>,
     shutdown_progress: ShutdownProgress,
     threads: Shards,
@@ -84,6 +86,15 @@ impl RunningShards {
         let wal_directories: Vec<_> = starts.iter().map(|start| start.seed.wal.directory.clone()).collect();
         let uses_dsync =
             wal_directories.first().is_some_and(|directory| dsync::is_faster(&PinnedPath::new(directory)));
+        let wals = starts.iter().map(|start| start.seed.wal.clone()).collect();
+        let shared_wal = SharedWal::new(
+            wals,
+            opened.disk.clone(),
+            opened.scheduler.shard_load(0),
+            opened.metrics[0].clone(),
+        );
+        let (shared_wal, shard_sides) = shared_wal.map_err(StartError::Mailbox)?.unzip();
+        let mut shard_sides = shard_sides.into_iter().flatten();
         let shards_left = || Arc::new(AtomicUsize::new(shard_count));
         let shutdown_progress =
             ShutdownProgress { leading: shards_left(), serving: shards_left(), running: shards_left() };
@@ -101,6 +112,7 @@ impl RunningShards {
         let tasks =
             starts.into_iter().zip(inboxes).zip(client_inboxes).map(|((start, inbox), sockets)| ShardTask {
                 load: opened.scheduler.shard_load(start.seed.shard.0),
+                shared_wal: shard_sides.next(),
                 start,
                 mail: inbox,
                 sockets,
@@ -144,6 +156,7 @@ impl RunningShards {
             mailboxes: senders,
             client_sockets,
             peer_sockets,
+            shared_wal,
             wal_directories,
             shutdown_progress,
             threads,
@@ -160,6 +173,7 @@ impl RunningShards {
             }
         }
         self.threads.join();
+        self.shared_wal.into_iter().for_each(SharedWal::stop);
         // The WALs hold everything at this point, so remove the write caches. A cache that was left behind would
         // be reported as lost after a reboot.
         for directory in self.wal_directories {

@@ -27,7 +27,7 @@ use chronik_wal::identity::{
     Identity, IdentityError, identity_path, new_directory_id, reject_kafka_directory,
 };
 use chronik_wal::lock::{DirectoryLock, LockError};
-use chronik_wal::partition::{FileCache, FilesError, PoolLimits};
+use chronik_wal::partition::{FileCache, FilesError, PoolLimits, ReadCache};
 use chronik_wal::reshard::ReshardError;
 use chronik_wal::shard_wal::{PARTITIONS, WalConfig};
 use chronik_wal::types::ShardId;
@@ -168,6 +168,7 @@ pub struct OpenedNode {
     /// The web console, if it is on.
     pub console: Option<Console>,
     pub(super) registry: Arc<Registry>,
+    pub(super) read_cache: Arc<ReadCache>,
     /// The port of the schema registry, if this node serves it.
     pub(super) registry_port: Option<Server>,
     /// Unix sockets whose names let the `cluster` commands find this node's admin address from its Kafka
@@ -265,6 +266,8 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     chronik_wal::compress::permit::set_limit(memory.decompressed_batches_max());
     let memory = if store.is_some() { memory.with_store() } else { memory };
     let files = Arc::new(FileCache::new(descriptors.files));
+    let read_cache = files.read_cache().clone();
+    memory.fit_read_cache(&read_cache);
     let scheduler = Arc::new(IoScheduler::new(shards));
     let inner = Arc::new(DescriptorRetryDisk::new(files.clone()));
     let disk: Arc<dyn Disk> =
@@ -308,6 +311,7 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
         (listener, network)
     });
     Ok(OpenedNode {
+        read_cache,
         identity,
         runtime,
         incarnation,

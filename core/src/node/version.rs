@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use chronik_net::peer::handshake;
 use chronik_wal::levels::FORMAT_LEVELS;
 use chronik_wal::recovery::MARK_LEVEL;
+use chronik_wal::shared_wal;
 
 use crate::metadata::{command, image};
 
@@ -15,7 +16,10 @@ use crate::metadata::{command, image};
 fn levels() -> impl Iterator<Item = (&'static str, u32, u32)> {
     let peers = ("peer protocol", handshake::VERSION_MIN.into(), handshake::VERSION_MAX.into());
     let metadata = [("metadata record", command::FORMAT_VERSION), ("metadata image", image::IMAGE_VERSION)];
-    let stored = FORMAT_LEVELS.into_iter().chain(metadata).chain([("WAL mark", MARK_LEVEL.into())]);
+    let stored = FORMAT_LEVELS
+        .into_iter()
+        .chain(metadata)
+        .chain([("WAL mark", MARK_LEVEL.into()), ("shared WAL", shared_wal::LEVEL)]);
     std::iter::once(peers).chain(stored.map(|(name, highest)| (name, 1, highest)))
 }
 

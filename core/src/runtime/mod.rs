@@ -13,6 +13,7 @@ pub mod password_thread;
 pub(crate) mod peers;
 pub(crate) mod pump;
 pub(crate) mod router;
+pub(crate) mod shared_wal;
 pub(crate) mod step_budget;
 mod wal_task;
 mod wal_writer;

@@ -23,7 +23,6 @@ use chronik_net::rt::helper::HelperPool;
 use chronik_net::rt::mailbox::{Full, Receiver, Sender};
 use chronik_net::rt::{clock, wakeup_timer};
 use chronik_wal::disk::Disk;
-use chronik_wal::shard_wal::WalWrite;
 use chronik_wal::tiered::{StoreError, StoreResponse};
 use chronik_wal::types::NodeId;
 use chronik_wal_remote::Store;
@@ -31,8 +30,9 @@ use chronik_wal_scheduler::SharedLoad;
 
 use super::helpers::JobQueues;
 use super::router::{Inbound, Router};
+use super::shared_wal::ShardSide;
 use super::step_budget::StepBudget;
-use super::wal_task;
+use super::wal_task::{QueuedWrite, WalTask};
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::pauses::{Cause, PAUSE_MS};
 use crate::runtime::peers::{NodeProbe, Peers};
@@ -130,7 +130,8 @@ pub struct Pump {
     step_budget: StepBudget,
     /// Time of the last load measurement (monotonic ms), and the thread's CPU time at that point.
     last_load_sample: (u64, u64),
-    wal_writes: Rc<LocalQueue<WalWrite>>,
+    wal_writes: Rc<LocalQueue<QueuedWrite>>,
+    pub(crate) shared_wal: Option<ShardSide>,
     pub(crate) queues: JobQueues,
     /// The shard's counters for the I/O scheduler.
     pub(crate) load: SharedLoad,
@@ -174,6 +175,7 @@ impl Pump {
             step_budget: StepBudget::default(),
             last_load_sample: (now().mono_ms, clock::thread_cpu_ns()),
             wal_writes: Rc::new(LocalQueue::new(1)),
+            shared_wal: None,
             queues: JobQueues::default(),
             load: SharedLoad::default(),
             outstanding_io_guard: None,
@@ -185,14 +187,15 @@ impl Pump {
     pub async fn run(mut self) {
         let metrics = self.shard.borrow().metrics().clone();
         let files = self.shard.borrow().files();
-        let wal = wal_task::start(
-            self.wal_writes.clone(),
-            self.router.clone(),
+        let wal = WalTask {
+            wal_writes: self.wal_writes.clone(),
+            router: self.router.clone(),
             metrics,
-            self.load.clone(),
+            load: self.load.clone(),
             files,
-            self.uses_dsync,
-        );
+            shared_wal: self.shared_wal.take(),
+        };
+        let wal = wal.start(self.uses_dsync);
         let (mut cpu_read_at_ms, mut cpu_before_ns) = (0, 0);
         loop {
             // Read the clocks once at the start of a step and once at its end: on some machines each read is
@@ -373,7 +376,11 @@ impl Pump {
         if let Some(wal_write) = outputs.turn {
             // The queue is empty, because the shard starts a WAL write only after the previous write is
             // durable. By then the WAL task has dequeued the previous write.
-            assert!(self.wal_writes.push(wal_write).is_ok(), "at most one WAL write is in flight");
+            let may_share = self.shard.borrow().may_share_wal_writes();
+            assert!(
+                self.wal_writes.push((wal_write, may_share)).is_ok(),
+                "at most one WAL write is in flight"
+            );
         }
         for check in outputs.schema_checks {
             if let Some(failure) = self.registry.check(self.router.shard(), check) {
@@ -388,8 +395,11 @@ impl Pump {
             let deliver = move |item| mailbox.try_send(item).err().map(|Full(item)| item);
             store.submit(request, move |result| MailboxItem::StoreDone(id, result), deliver);
         }
-        self.load
-            .set_pressure(self.shard.borrow().backlog_percent(), self.shard.borrow().is_spacing_wal_writes());
+        let shard = self.shard.borrow();
+        // A full backlog lifts every limit.
+        let backlog_percent =
+            if shard.io_config().schedules_background_io { shard.backlog_percent() } else { 100 };
+        self.load.set_pressure(backlog_percent, shard.is_spacing_wal_writes());
         self.queues.submit(outputs.jobs, &self.disk, &self.helpers);
     }
 
@@ -400,6 +410,11 @@ impl Pump {
         metrics.busy_us.set(clock::thread_cpu_ns() / 1_000);
         metrics.mail_out.set(self.router.sent_batch_count());
         metrics.background_wait_us.set(self.load.waited_us());
+        metrics.background_window_bytes.set(self.load.window_bytes());
+        if self.router.shard().0 == 0 {
+            metrics.read_cache_bytes.set(shard.files().read_cache().bytes());
+            metrics.read_cache_hit_bytes.set(shard.files().read_cache().hit_bytes());
+        }
         let wakeup_stats = wakeup_timer::stats();
         metrics.safety_wakes.set(wakeup_stats.rescues);
         metrics.safety_late_us.set(wakeup_stats.worst_tick_late_ns / 1_000);

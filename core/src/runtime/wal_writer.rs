@@ -73,6 +73,12 @@ impl AsRef<[u8]> for InFlightBuffer {
 }
 
 impl WalDevice for WalWriter {
+    fn is_slot_usable(&self, slot: u32) -> bool {
+        self.current_segment
+            .as_ref()
+            .is_some_and(|(open, file)| *open == slot && check_still_linked(file).is_ok())
+    }
+
     async fn write_turn(&mut self, wal_write: &WalWrite) -> Result<WalWriteNumber, WalError> {
         let path = &wal_write.path;
         let file = self

@@ -42,6 +42,7 @@ use crate::rt::transport::TlsFailure;
 use crate::rt::transport::Transport;
 
 mod budget;
+mod coalescing;
 mod moving;
 mod pipeline;
 mod reader;

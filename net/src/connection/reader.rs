@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use futures_lite::future::{or, poll_fn};
 
+use super::coalescing::Coalescing;
 use super::moving::BufferedInput;
 use super::set::Counters;
 use super::shared::{CloseMode, Shared, Slot};
@@ -57,6 +58,7 @@ pub(super) struct Reader<'a, S: Service> {
     /// Number of receives since the connection last waited, and their total bytes.
     reads_since_yield: usize,
     bytes_since_yield: usize,
+    coalescing: Coalescing,
 }
 
 impl<'a, S: Service> Reader<'a, S> {
@@ -82,6 +84,7 @@ impl<'a, S: Service> Reader<'a, S> {
             unauthenticated_bytes: 0,
             reads_since_yield: 0,
             bytes_since_yield: 0,
+            coalescing: Coalescing::default(),
         };
         reader.apply_frame_limit();
         reader.update_budgets();
@@ -130,6 +133,10 @@ impl<'a, S: Service> Reader<'a, S> {
                 self.update_budgets();
                 continue;
             }
+            if self.shared.coalescing_ms.get() > 0 && !self.shared.is_within_frame.get() {
+                // Boxed, so that the future of an idle connection stays small.
+                Box::pin(self.let_requests_accumulate()).await;
+            }
             self.wait_for_memory().await;
             poll_fn(|context| self.poll_receive(context)).await?;
             self.reads_since_yield += 1;
@@ -139,6 +146,24 @@ impl<'a, S: Service> Reader<'a, S> {
             }
         }
         Ok(())
+    }
+
+    /// Reads nothing for a few milliseconds, unless that has proved useless for this client.
+    async fn let_requests_accumulate(&mut self) {
+        let duration = Duration::from_millis(self.shared.coalescing_ms.take());
+        let Some(mut pause) =
+            (self.socket.unread_bytes() == 0).then(|| self.coalescing.begin(duration)).flatten()
+        else {
+            return;
+        };
+        loop {
+            sleep(pause.step).await;
+            let has_requests_in_flight = self.shared.pipeline.borrow().in_flight_count() > 0;
+            if !pause.continues(self.socket.unread_bytes(), has_requests_in_flight) {
+                self.shared.has_paused.set(true);
+                return self.coalescing.end(&pause);
+            }
+        }
     }
 
     /// Drops the waiting request if it only reads and its client has closed at least its sending half. The requests
@@ -208,7 +233,7 @@ impl<'a, S: Service> Reader<'a, S> {
             }
         };
         self.record_received(count);
-        // SAFETY: the kernel has written `count` bytes into that space.
+        // SAFETY: the transport has written `count` bytes into that space.
         let frame = unsafe { self.buffered_input.frame_reader.direct_received(count) };
         if let Some(frame) = frame {
             self.start_or_queue_request(frame);

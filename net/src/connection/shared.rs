@@ -55,6 +55,10 @@ pub(super) struct Shared {
     /// The shard to move to once all responses have been sent.
     move_target: Cell<Option<usize>>,
     pub(super) muted_until_ms: Cell<u64>,
+    /// The pause that the newest request has asked for, or 0.
+    pub(super) coalescing_ms: Cell<u64>,
+    /// Whether such a pause has ended since the last request.
+    pub(super) has_paused: Cell<bool>,
     pub(super) last_activity_ms: Cell<u64>,
     pub(super) is_within_frame: Cell<bool>,
     /// Set once a request was skipped, because the client would take the next response for that request's.
@@ -92,6 +96,8 @@ impl Shared {
             closes_when_drained: Cell::new(false),
             move_target: Cell::new(None),
             muted_until_ms: Cell::new(0),
+            coalescing_ms: Cell::new(0),
+            has_paused: Cell::new(false),
             last_activity_ms: Cell::new(clock::monotonic_ms()),
             is_within_frame: Cell::new(false),
             discards_responses: Cell::new(false),
@@ -310,6 +316,14 @@ impl Slot {
     /// Starts no further request of this connection for `mute_ms` milliseconds.
     pub fn mute(&self, mute_ms: u64) {
         self.shared.mute(mute_ms);
+    }
+
+    /// Lets further requests accumulate for up to `pause_ms` after the response, unless the client waits for responses. Returns
+    /// whether such a pause has preceded this request. Internal.
+    #[doc(hidden)]
+    pub fn coalesce_next_requests(&self, pause_ms: u64) -> bool {
+        self.shared.coalescing_ms.set(pause_ms);
+        self.shared.has_paused.take()
     }
 
     /// Returns a handle that completes this request later, from any task of this shard. Use it with

@@ -27,6 +27,10 @@ const HALF_CLOSE_GRACE: Duration = Duration::from_millis(500);
 const DETACH_AFTER: Duration = Duration::from_millis(20);
 const DETACH_STEP_BYTES: usize = 1 << 20;
 
+/// Parts of files are copied only after this much longer. A consumer that works between its polls keeps `sendfile`, and a stuck
+/// one neither keeps a deleted file alive nor makes the shard wait for pages that the kernel has evicted meanwhile.
+const DETACH_FILES_AFTER: Duration = Duration::from_secs(2);
+
 /// Sends responses until the socket fails, or until the connection must close or move and nothing is left to
 /// send.
 pub(super) async fn run(shared: &Shared, socket: &Transport, counters: &Counters) {
@@ -102,6 +106,11 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
     }
     let detaching = async {
         sleep(DETACH_AFTER).await;
+        while shared.out_queue.borrow_mut().detach_from_buffers(DETACH_STEP_BYTES) {
+            yield_now().await;
+        }
+        let waited = shared.out_queue.borrow().files_skipped_for();
+        sleep(DETACH_FILES_AFTER.saturating_sub(waited)).await;
         while shared.out_queue.borrow_mut().detach(DETACH_STEP_BYTES) {
             yield_now().await;
         }

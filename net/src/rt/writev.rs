@@ -12,6 +12,7 @@ use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use rustix::io::Errno;
@@ -52,6 +53,8 @@ pub struct OutQueue {
     bytes: usize,
     /// Number of slices at the front that [`OutQueue::detach`] has handled.
     detached_count: usize,
+    /// Since when some of those have been left alone, because they are parts of files.
+    files_skipped_at: Option<Instant>,
     /// Whether `sendfile` is off for this queue.
     is_sendfile_disabled: bool,
 }
@@ -92,11 +95,30 @@ impl OutQueue {
     /// a slice keeps its whole parent buffer alive, such as a produce request for many partitions. Returns
     /// whether slices remain to be copied.
     pub fn detach(&mut self, bytes_max: usize) -> bool {
+        if self.files_skipped_at.take().is_some() {
+            self.detached_count = 0;
+        }
+        self.detach_next(bytes_max, false)
+    }
+
+    /// Like [`Self::detach`], but leaves the slices that `sendfile` will send, which keep no buffer alive.
+    pub(crate) fn detach_from_buffers(&mut self, bytes_max: usize) -> bool {
+        self.detach_next(bytes_max, true)
+    }
+
+    /// Returns for how long such slices have waited.
+    pub(crate) fn files_skipped_for(&self) -> Duration {
+        self.files_skipped_at.map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    fn detach_next(&mut self, bytes_max: usize, skips_files: bool) -> bool {
         let mut copied = 0;
-        while let Some(slice) = self.slices.get_mut(self.detached_count).filter(|_| copied < bytes_max) {
-            if slice.len() <= DETACH_BYTES_MAX {
-                *slice = Bytes::copy_from_slice(slice);
+        while let Some(slice) = self.slices.get(self.detached_count).filter(|_| copied < bytes_max) {
+            if skips_files && self.sendfile_source(slice).is_some() {
+                self.files_skipped_at.get_or_insert_with(Instant::now);
+            } else if slice.len() <= DETACH_BYTES_MAX {
                 copied += slice.len();
+                self.slices[self.detached_count] = Bytes::copy_from_slice(slice);
             }
             self.detached_count += 1;
         }
@@ -128,8 +150,8 @@ impl OutQueue {
         if self.sendfile_source(first).is_some() { &first[..PROBE_BYTES] } else { first }
     }
 
-    /// Calls `action` with the next bytes as one contiguous slice. A slice of at least `coalesce_bytes` is passed
-    /// without copying, limited to `max` bytes. Smaller slices are concatenated up to `coalesce_bytes`.
+    /// Calls `action` with the next bytes as one contiguous slice. A slice of at least half of `coalesce_bytes` is
+    /// passed without copying, limited to `max` bytes. Smaller slices are concatenated up to `coalesce_bytes`.
     pub(super) fn with_next_chunk<R>(
         &self,
         coalesce_bytes: usize,
@@ -137,11 +159,12 @@ impl OutQueue {
         action: impl FnOnce(&[u8]) -> R,
     ) -> R {
         let first = self.first();
-        if first.len() >= coalesce_bytes || self.slices.len() == 1 {
+        let is_small = |slice: &&Bytes| slice.len() < coalesce_bytes / 2;
+        if self.slices.iter().take(2).take_while(is_small).count() < 2 {
             return action(&first[..first.len().min(max.max(coalesce_bytes))]);
         }
         let mut joined = Vec::with_capacity(coalesce_bytes.min(self.bytes));
-        for slice in &self.slices {
+        for slice in self.slices.iter().take_while(is_small) {
             let free_bytes = coalesce_bytes - joined.len();
             joined.extend_from_slice(&slice[..slice.len().min(free_bytes)]);
             if slice.len() >= free_bytes {
@@ -166,6 +189,7 @@ impl OutQueue {
             sent -= first.len();
             self.slices.pop_front();
             self.detached_count = self.detached_count.saturating_sub(1);
+            self.files_skipped_at.take_if(|_| self.detached_count == 0);
         }
     }
 }
@@ -317,6 +341,10 @@ mod tests {
         assert_eq!(got[900_004..], [&[0; 9][..], b"tail"].concat());
         drop(receiver);
         queue.push(Bytes::from_static(&MAPPED));
+        queue.detach_from_buffers(usize::MAX);
+        assert_eq!(queue.first().as_ptr(), MAPPED.as_ptr(), "a short wait leaves a file's slice alone");
+        queue.detach(usize::MAX);
+        assert_ne!(queue.first().as_ptr(), MAPPED.as_ptr(), "a long one copies it");
         assert_eq!(send_some(sender.as_fd(), &mut queue).unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 

@@ -15,7 +15,7 @@ use super::setup::RunPlan;
 use super::world::Report;
 
 /// Each feature, with the report counter that shows it was used.
-const FEATURES: [(&str, &str); 22] = [
+const FEATURES: [(&str, &str); 25] = [
     ("transactions", "transactional writes"),
     ("compaction", "compactions of the last processes"),
     ("direct writes", "batches placed"),
@@ -38,6 +38,9 @@ const FEATURES: [(&str, &str); 22] = [
     ("mirror topics", "mirrored appends"),
     ("dead-letter topics", "dead letters"),
     ("fetch summaries", "summaries compared"),
+    ("handovers", "batches handed over"),
+    ("shared WAL", "shared WAL writes"),
+    ("read cache", "bytes from the read cache"),
 ];
 
 /// Each fault, with its report counters. The fault occurred if any of these counters is above zero.
@@ -110,6 +113,17 @@ impl RunPlan {
         Self {
             has_registry: self.seed.is_multiple_of(3),
             has_balancer: self.has_reassignments && self.seed % 5 < 3,
+            ..self
+        }
+    }
+
+    /// Adds what lets shards share work, for some seeds of any mode. As with [`Self::with_services`], the known seeds stay valid.
+    #[must_use]
+    pub fn with_shared_work(self) -> Self {
+        Self {
+            has_shared_wal: self.seed % 11 < 5,
+            has_handovers: self.seed % 13 < 9,
+            has_scheduler: self.seed % 17 < 9,
             ..self
         }
     }

@@ -173,6 +173,12 @@ pub struct RunPlan {
     pub dead_letters: bool,
     /// Each shard has a consumer that skips unchanged partitions.
     pub has_idle_consumers: bool,
+    /// With `has_idle_consumers`: marks hand new batches to those consumers.
+    pub has_handovers: bool,
+    /// Most small WAL writes go to the shared WAL.
+    pub has_shared_wal: bool,
+    /// Whether jobs wait for the scheduler of background I/O.
+    pub has_scheduler: bool,
     /// With `groups`: use a streams group instead of the consumer group.
     pub has_streams_group: bool,
     /// With `groups`: some members of the consumer group use the classic protocol. Not combined with
@@ -237,6 +243,9 @@ impl RunPlan {
             groups: false,
             dead_letters: false,
             has_idle_consumers: false,
+            has_handovers: false,
+            has_shared_wal: false,
+            has_scheduler: false,
             has_streams_group: false,
             has_classic_members: false,
             crash_at_steps: None,
@@ -374,6 +383,9 @@ pub fn data_setup(
     ];
     let store_configs = store_configs.into_iter().filter(|_| limits.tiering.is_some());
     let store_configs = store_configs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let files = Arc::new(FileCache::new(24));
+    // No read cache, one that is soon full, and one that holds all of a run's large batches.
+    files.read_cache().set_bytes_max([0, 256 << 10, 4 << 20][(seed % 3) as usize]);
     DataSetup {
         node: node_id(number),
         peers: if initial_nodes > 1 { peers } else { BTreeMap::new() },
@@ -384,7 +396,7 @@ pub fn data_setup(
         configs: broker_configs(number, initial_nodes).into_iter().chain(store_configs).collect(),
         first_users: Vec::new(),
         recency: Arc::default(),
-        files: Arc::new(FileCache::new(24)),
+        files,
         // Recover sequentially, so that the seed reproduces the run.
         recovery_threads: 1,
         seed,

@@ -306,10 +306,15 @@ impl World {
             .and_then(|()| self.check_final_store())
             .map_err(|reason| self.failure_message(&reason))?;
         self.report.disk_steps += self.nodes.iter().map(|node| node.disk.steps()).sum::<u64>();
-        let direct_writes = self.nodes.iter().map(|node| node.direct_writes).sum();
-        if direct_writes > 0 {
-            self.report.counts.insert("batches placed", direct_writes);
-        }
+        let sum = |count: fn(&Node) -> u64| self.nodes.iter().map(count).sum::<u64>();
+        let counts = [
+            ("batches placed", sum(|node| node.direct_writes)),
+            ("batches handed over", sum(|node| node.handovers)),
+            ("waits for the scheduler", sum(|node| node.scheduler_waits)),
+            ("shared WAL writes", sum(|node| node.shared_wal_writes)),
+            ("bytes from the read cache", sum(|node| node.read_cache_hit_bytes)),
+        ];
+        self.report.counts.extend(counts.into_iter().filter(|(_, count)| *count > 0));
         (0..self.nodes.len())
             .try_for_each(|node| self.check_segments(node))
             .map_err(|reason| self.failure_message(&reason))?;

@@ -36,6 +36,7 @@ fn enable_logs() {
 /// Runs the requested seed or fresh seeds, and prints statistics.
 #[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
 fn run_fresh_seeds(steps_max: u64, plan: impl Fn(u64) -> RunPlan) {
+    let plan = |seed| plan(seed).with_shared_work();
     if let Some(seed) = env_number("CHRONIK_SEED") {
         enable_logs();
         let report = run(&plan(seed)).unwrap_or_else(|reason| panic!("{reason}"));

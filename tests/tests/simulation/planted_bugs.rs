@@ -34,6 +34,32 @@ fn planted_bugs_of_congestion_are_found() {
     });
 }
 
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_the_shared_wal_are_found() {
+    for bug in [InternalBug::SharedWalIgnored, InternalBug::SharedWalOverwritten] {
+        assert_planted_bug_is_detected(PlantedBug::Internal(bug), 0, |seed| RunPlan {
+            has_shared_wal: true,
+            ..RunPlan::random(seed)
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_handovers_are_found() {
+    assert_planted_bug_is_detected(
+        PlantedBug::Internal(InternalBug::TransactionalBatchesHandedOver),
+        0,
+        |seed| RunPlan {
+            has_transactions: true,
+            has_idle_consumers: true,
+            has_handovers: true,
+            ..RunPlan::random(seed)
+        },
+    );
+}
+
 /// Each planted bug must be detected. Otherwise the simulator would also miss similar real bugs.
 #[test]
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]

@@ -35,6 +35,7 @@ fn each_load_of_the_cost_benchmark_moves_its_records() {
         let [received, sent] =
             ["records received, MB", "records sent, MB"].map(|title| figure(&table, title));
         let is_plausible = match load {
+            "java" => received > 5.0 && sent > 5.0 && figure(&table, "end-to-end p99, ms") > 0.0,
             "small" => received > 2.5 && sent == 0.0,
             "tail-10" => received > 2.5 && (9.9..10.1).contains(&(sent / received)),
             "lag" | "backlog" => received == 0.0 && (33.0..35.0).contains(&sent),

@@ -87,6 +87,7 @@ mod self_repair;
 mod sendfile;
 mod share_fetches;
 mod share_records;
+mod shared_wal;
 mod stored_clusters;
 mod stored_groups;
 mod stored_producers;

@@ -248,6 +248,12 @@ pub enum InternalBug {
     CongestionIgnored,
     /// A move promotes each new replica alone, so that one rack can have half of the votes.
     PromotedAlone,
+    /// Recovery does not complete the segments from the shared WAL.
+    SharedWalIgnored,
+    /// The shared WAL overwrites copies that their shards' segments still lack.
+    SharedWalOverwritten,
+    /// Consumers at the end of a partition are handed its new batches even if these belong to a transaction.
+    TransactionalBatchesHandedOver,
 }
 
 #[cfg(debug_assertions)]

@@ -64,7 +64,7 @@ impl ScheduledDisk {
         while len > 0 {
             let permit = self.scheduler.acquire_permit(Access::Write);
             let step =
-                permit.bytes.map_or(UNLIMITED_FREE_STEP_BYTES, |bytes| bytes * FREED_BYTES_PER_PERMIT_BYTE);
+                permit.1.map_or(UNLIMITED_FREE_STEP_BYTES, |grant| grant.bytes * FREED_BYTES_PER_PERMIT_BYTE);
             // A cut within a cached page would zero its rest, which `sendfile` may have left in a socket.
             len = (len - 1) / step * step;
             file.set_len(len)?;
@@ -356,6 +356,10 @@ impl Mapping for ScheduledMapping {
 
     fn resident_bytes(&self, range: Range<usize>) -> usize {
         self.inner.resident_bytes(range)
+    }
+
+    fn modified(&self) -> Option<std::time::SystemTime> {
+        self.inner.modified()
     }
 
     fn release(&self, range: Range<usize>) {

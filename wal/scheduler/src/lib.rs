@@ -3,13 +3,14 @@
 //!
 //! A node has one scheduler. WAL writes never pass through it: a shard only adds them to counters of its own.
 //! Helper threads use a [`ScheduledDisk`], which splits their I/O into pieces and waits for a permit for each.
-//! `window.rs` decides the size and the pace of the pieces, and `queue.rs` their order.
+//! `gate.rs` grants the permits, `window.rs` decides the size and the pace of the pieces, and `queue.rs` their order.
 //!
-//! Invariant: every thread becomes the first in line, and then waits at most [`WAIT_MAX`], so nothing starves.
+//! Invariant: every rule has a cause that the disk model in `model/` shows.
 
 #![warn(unreachable_pub)]
 
 mod disk;
+mod gate;
 mod queue;
 mod window;
 
@@ -21,14 +22,10 @@ use std::time::{Duration, Instant};
 use crossbeam::utils::CachePadded;
 
 pub use self::disk::ScheduledDisk;
-use self::queue::{Access, WaitQueue};
-use self::window::{ADJUST_INTERVAL_US, WalActivity, Window};
-
-/// Maximum time that an operation which cannot be split holds up the next one.
-const WAIT_MAX: Duration = Duration::from_millis(20);
-
-/// Shorter pauses add up until they are worth a sleep.
-const PAUSE_MIN: Duration = Duration::from_micros(200);
+use self::gate::WAIT_US_MAX;
+pub use self::gate::{Gate, Grant};
+pub use self::queue::Access;
+pub use self::window::WalActivity;
 
 /// A longer WAL write counts as this long, so that the sum of squares cannot overflow.
 const LATENCY_US_MAX: u64 = 100_000;
@@ -44,6 +41,7 @@ pub struct ShardLoad {
     backlog_percent: AtomicU64,
     is_throttled: AtomicBool,
     waited_us: AtomicU64,
+    window_bytes: AtomicU64,
 }
 
 /// A shard's handle to its counters, which share no cache line with another shard's.
@@ -71,7 +69,14 @@ impl ShardLoad {
         self.waited_us.load(Ordering::Relaxed)
     }
 
-    fn drain_into(&self, total: &mut WalActivity) {
+    /// Returns the window as of the last background work, or 0 before any. It is 0 on all shards but the first.
+    #[doc(hidden)]
+    pub fn window_bytes(&self) -> u64 {
+        self.window_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Adds the writes since the last call, and the current pressure, to `total`.
+    pub fn drain_into(&self, total: &mut WalActivity) {
         let writes = self.writes.swap(0, Ordering::Relaxed);
         total.writes += writes;
         total.cached_writes += self.cached_writes.swap(0, Ordering::Relaxed);
@@ -87,44 +92,24 @@ impl ShardLoad {
 #[derive(Debug)]
 pub struct IoScheduler {
     loads: Vec<SharedLoad>,
-    state: Mutex<State>,
+    created_at: Instant,
+    gate: Mutex<Gate<Thread>>,
 }
 
-#[derive(Debug)]
-struct State {
-    window: Window,
-    adjusted_at: Instant,
-    paused_until: Instant,
-    granted_at: Instant,
-    in_flight_bytes: u64,
-    waiting: WaitQueue<Thread>,
-}
-
-/// The permission for one piece, or for one operation without a size. Dropping it reports the completion.
-struct Permit<'a> {
-    scheduler: &'a IoScheduler,
-    access: Access,
-    /// The size of the piece; `None` if there is no limit.
-    bytes: Option<u64>,
-    granted_at: Instant,
-}
+/// A [`Grant`] that is completed when it is dropped; `None` if there is no limit.
+struct Permit<'a>(&'a IoScheduler, Option<Grant>);
 
 impl IoScheduler {
     /// Creates a scheduler, which sets no limit until every shard has finished recovery and reported its backlog.
     #[must_use]
     pub fn new(shard_count: u16) -> Self {
-        let now = Instant::now();
-        let state = State {
-            window: Window::default(),
-            adjusted_at: now,
-            paused_until: now,
-            granted_at: now,
-            in_flight_bytes: 0,
-            waiting: WaitQueue::new(),
-        };
         let recovering =
             |_| Arc::new(ShardLoad { backlog_percent: 100.into(), ..ShardLoad::default() }.into());
-        Self { loads: (0..shard_count).map(recovering).collect(), state: Mutex::new(state) }
+        Self {
+            loads: (0..shard_count).map(recovering).collect(),
+            created_at: Instant::now(),
+            gate: Mutex::new(Gate::new(0)),
+        }
     }
 
     /// Returns the counters of a shard.
@@ -132,18 +117,19 @@ impl IoScheduler {
         self.loads[usize::from(shard)].clone()
     }
 
-    /// Locks the state and brings the window up to date.
-    fn lock(&self) -> (MutexGuard<'_, State>, Instant) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        let elapsed_us = micros(now - state.adjusted_at);
-        if elapsed_us >= ADJUST_INTERVAL_US {
+    /// Locks the gate and brings its window up to date. Also returns the time.
+    fn lock(&self) -> (MutexGuard<'_, Gate<Thread>>, u64) {
+        let mut gate = self.gate.lock().unwrap_or_else(PoisonError::into_inner);
+        let now_us = u64::try_from(self.created_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let take_activity = || {
             let mut activity = WalActivity::default();
             self.loads.iter().for_each(|load| load.drain_into(&mut activity));
-            state.window.adjust(elapsed_us, activity);
-            state.adjusted_at = now;
+            activity
+        };
+        if gate.adjust(now_us, take_activity) {
+            self.loads[0].window_bytes.store(gate.window.bytes(), Ordering::Relaxed);
         }
-        (state, now)
+        (gate, now_us)
     }
 
     fn is_limited(&self) -> bool {
@@ -160,52 +146,30 @@ impl IoScheduler {
 
     /// Blocks until the calling thread may use the disk.
     fn acquire_permit(&self, access: Access) -> Permit<'_> {
-        let (mut state, mut now) = self.lock();
-        if !state.window.is_limited() {
-            return Permit { scheduler: self, access, bytes: None, granted_at: now };
+        let (mut gate, mut now_us) = self.lock();
+        if !gate.window.is_limited() {
+            return Permit(self, None);
         }
-        let (thread_id, requested_at) = (thread::current().id(), now);
-        state.waiting.push(access, thread::current());
+        let (thread_id, requested_at_us) = (thread::current().id(), now_us);
+        gate.push(access, thread::current());
         loop {
-            let is_first = state.waiting.first().is_some_and(|first| first.id() == thread_id);
-            let wait = if is_first { state.required_wait(now) } else { WAIT_MAX };
-            if wait.is_zero() {
-                break;
+            let is_first = gate.waiting.first().is_some_and(|first| first.id() == thread_id);
+            if is_first && let Some((_, grant)) = gate.grant(now_us) {
+                self.loads[0].waited_us.fetch_add(now_us - requested_at_us, Ordering::Relaxed);
+                wake_next(&gate);
+                return Permit(self, Some(grant));
             }
-            drop(state);
-            thread::park_timeout(wait);
-            (state, now) = self.lock();
+            let wait_us = gate.wait_us(now_us).filter(|_| is_first).unwrap_or(WAIT_US_MAX);
+            drop(gate);
+            thread::park_timeout(Duration::from_micros(wait_us));
+            (gate, now_us) = self.lock();
         }
-        state.waiting.remove_first();
-        self.loads[0].waited_us.fetch_add(micros(now - requested_at), Ordering::Relaxed);
-        let bytes = state.window.chunk_bytes();
-        state.in_flight_bytes += bytes;
-        state.granted_at = now;
-        state.wake_next();
-        Permit { scheduler: self, access, bytes: Some(bytes), granted_at: now }
     }
 }
 
-impl State {
-    /// Returns how long the first thread in line must wait, unless a piece completes.
-    fn required_wait(&self, now: Instant) -> Duration {
-        if !self.window.is_limited() {
-            return Duration::ZERO;
-        }
-        if !self.window.admits(self.in_flight_bytes) {
-            return (self.granted_at + WAIT_MAX).saturating_duration_since(now);
-        }
-        Some(self.paused_until.saturating_duration_since(now))
-            .filter(|pause| *pause >= PAUSE_MIN)
-            .unwrap_or_default()
-    }
-
-    fn wake_next(&self) {
-        if let Some(next) = self.waiting.first()
-            && (!self.window.is_limited() || self.window.admits(self.in_flight_bytes))
-        {
-            next.unpark();
-        }
+fn wake_next(gate: &Gate<Thread>) {
+    if let Some(next) = gate.waiting.first().filter(|_| gate.has_space()) {
+        next.unpark();
     }
 }
 
@@ -213,7 +177,7 @@ impl Permit<'_> {
     /// Returns how many of the `left` bytes at `position` belong to this piece. Pieces end at multiples of their
     /// size, but none is shorter than half that size, so that they are worth bypassing the page cache for.
     fn chunk_len(&self, position: u64, left: usize) -> usize {
-        let Some(bytes) = self.bytes else { return left };
+        let Some(Grant { bytes, .. }) = self.1 else { return left };
         let len = (position + bytes / 2).next_multiple_of(bytes) - position;
         if len + bytes / 2 > left as u64 { left } else { len as usize }
     }
@@ -221,23 +185,14 @@ impl Permit<'_> {
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        let Some(bytes) = self.bytes else { return };
-        let (mut state, now) = self.scheduler.lock();
-        state.in_flight_bytes -= bytes;
-        let took_us = micros(now - self.granted_at);
-        let pause = Duration::from_micros(match self.access {
-            Access::Read => state.window.read_pause_us(took_us),
-            Access::Write => state.window.pause_us(took_us),
-        });
-        state.waiting.charge(self.access, took_us + micros(pause));
-        state.paused_until = (state.paused_until.max(now) + pause).min(now + WAIT_MAX);
-        state.wake_next();
+        let Some(grant) = self.1 else { return };
+        let (mut gate, now_us) = self.0.lock();
+        gate.complete(grant, now_us);
+        wake_next(&gate);
     }
 }
 
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
-
+#[cfg(test)]
+mod model;
 #[cfg(test)]
 mod tests;

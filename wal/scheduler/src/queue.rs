@@ -10,8 +10,10 @@ const LEAD_US_MAX: i64 = 20_000;
 
 /// What a permit is for. Every operation that changes the disk is a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
+pub enum Access {
+    /// Data comes from the disk.
     Read,
+    /// Anything else.
     Write,
 }
 
@@ -37,8 +39,8 @@ impl<T> WaitQueue<T> {
         self.waiters.get(self.first_index()).map(|(_, waiter)| waiter)
     }
 
-    pub(super) fn remove_first(&mut self) {
-        self.waiters.remove(self.first_index());
+    pub(super) fn remove_first(&mut self) -> Option<(Access, T)> {
+        self.waiters.remove(self.first_index())
     }
 
     /// Counts the time of an operation, including the pause after it.

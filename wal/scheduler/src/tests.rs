@@ -6,13 +6,14 @@ use chronik_wal::disk::{AlignedBuffer, Disk, OpenMode, OsDisk};
 use rustix::fs::{Mode, OFlags};
 
 use super::*;
+use crate::window::ADJUST_INTERVAL_US;
 
 /// Returns a scheduler whose window stays at its smallest size.
 fn limited_scheduler() -> Arc<IoScheduler> {
     let scheduler = IoScheduler::new(1);
     let mut state = scheduler.lock().0;
     state.window.adjust(ADJUST_INTERVAL_US, WalActivity { writes: 1, ..WalActivity::default() });
-    state.adjusted_at += Duration::from_secs(3_600);
+    state.adjusted_at_us = u64::MAX;
     drop(state);
     Arc::new(scheduler)
 }
@@ -76,14 +77,17 @@ fn chunks_are_aligned_and_never_tiny() {
 
 #[test]
 fn an_operation_that_never_ends_starves_no_other() {
-    let (scheduler, granted) = (limited_scheduler(), AtomicUsize::new(0));
     let started_at = Instant::now();
+    let (scheduler, granted) = (limited_scheduler(), AtomicUsize::new(0));
     let _stuck = scheduler.acquire_permit(Access::Write);
     thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
                 let _permit = scheduler.acquire_permit(Access::Write);
-                assert!(started_at.elapsed() >= WAIT_MAX, "the window was exceeded at once");
+                assert!(
+                    started_at.elapsed() >= Duration::from_micros(WAIT_US_MAX),
+                    "the window was exceeded at once"
+                );
                 granted.fetch_add(1, Ordering::Relaxed);
             });
         }

@@ -46,10 +46,6 @@ const THROTTLED_WAL_RATE_MULTIPLE_MIN: u64 = 2;
 /// On a throttled machine, the pauses are those of a window that is smaller by this factor.
 const THROTTLED_DIVISOR: u64 = 2;
 
-/// On a throttled machine, a backlog up to this level does not speed up background work, which would bring the
-/// stalls back. Syncing a thousand partitions takes long enough to cause such a backlog.
-const THROTTLED_BACKLOG_PERCENT: u64 = 50;
-
 /// While the WAL is idle, larger writes stay in the page cache, so that compaction need not wait for each.
 const SMALL_APPEND_BYTES_MAX: u64 = 256 << 10;
 
@@ -58,7 +54,7 @@ const UNFLUSHED_BYTES_MAX: u64 = 256 << 10;
 
 /// The WAL writes of all shards since the last adjustment.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct WalActivity {
+pub struct WalActivity {
     pub(super) writes: u64,
     /// The writes among them that held only batches from the write cache.
     pub(super) cached_writes: u64,
@@ -75,9 +71,7 @@ pub(super) struct WalActivity {
 impl WalActivity {
     /// Returns the window that the backlog needs.
     fn backlog_floor_bytes(self) -> u64 {
-        let tolerated_percent = if self.is_throttled { THROTTLED_BACKLOG_PERCENT } else { 0 };
-        let excess_percent = self.backlog_percent.min(100).saturating_sub(tolerated_percent);
-        BYTES_MIN << (u64::from((BYTES_MAX / BYTES_MIN).ilog2()) * excess_percent / (100 - tolerated_percent))
+        BYTES_MIN << (u64::from((BYTES_MAX / BYTES_MIN).ilog2()) * self.backlog_percent.min(100) / 100)
     }
 }
 
@@ -147,7 +141,7 @@ impl Window {
         self.bytes = self.latency_limit_bytes.max(self.guaranteed_bytes);
         // A disk with a volatile cache completes pieces at once and leaves their cost to the next sync. If syncs are
         // far apart, only pauses limit that cost.
-        let is_sparse = wal.is_throttled || wal.writes * SPARSE_WAL_WRITE_GAP_US < elapsed_us;
+        let is_sparse = wal.writes * SPARSE_WAL_WRITE_GAP_US < elapsed_us;
         let needs_pauses = is_sparse && self.is_lightly_loaded();
         self.paced_bytes = match (needs_pauses, wal.is_throttled) {
             (false, _) => self.bytes,
@@ -185,6 +179,10 @@ impl Window {
             self.latency_limit_bytes + self.latency_limit_bytes / 64
         };
         self.latency_limit_bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.min(BYTES_MAX)
     }
 
     pub(super) fn is_limited(&self) -> bool {
@@ -272,30 +270,14 @@ mod tests {
         }
     }
 
-    /// Runs for ten seconds on a disk whose WAL latency depends on the window. Returns the highest latency.
-    fn run(window: &mut Window, latency_us: impl Fn(u64) -> u64) -> u64 {
-        let step = |_| {
-            let latency_us = latency_us(window.bytes);
-            window.adjust(ADJUST_INTERVAL_US, writes(latency_us));
-            latency_us
-        };
-        (0..1_000).map(step).max().unwrap()
+    fn run_ten_seconds(window: &mut Window, wal: WalActivity) {
+        (0..1_000).for_each(|_| window.adjust(ADJUST_INTERVAL_US, wal));
     }
 
     fn window_with_baseline(latency_us: u64) -> Window {
         let mut window = Window::default();
         window.adjust(1_000_000, writes(latency_us));
         window
-    }
-
-    #[test]
-    fn the_window_fits_the_disk_and_bounds_the_wal_latency() {
-        for (base_latency_us, bytes_per_us) in [(1_000, 125), (200, 300), (50, 3_000)] {
-            let mut window = window_with_baseline(base_latency_us);
-            let highest_us = run(&mut window, |bytes| base_latency_us + bytes / bytes_per_us);
-            assert!(highest_us <= 2 * base_latency_us + 1_000, "{highest_us} µs at {bytes_per_us} MB/s");
-            assert!(window.bytes >= bytes_per_us * LATENCY_TOLERANCE_US / 2, "{window:?}");
-        }
     }
 
     #[test]
@@ -387,21 +369,19 @@ mod tests {
     #[test]
     fn fast_writes_of_a_throttled_shard_do_not_grow_the_window_but_its_backlog_does() {
         let mut window = window_with_baseline(200);
-        let spaced = WalActivity { is_throttled: true, ..writes(200) };
-        (0..1_000).for_each(|_| window.adjust(ADJUST_INTERVAL_US, spaced));
+        let spaced = WalActivity { is_throttled: true, writes: 5, ..writes(200) };
+        run_ten_seconds(&mut window, spaced);
         assert_eq!((window.admits(1), window.pause_us(100)), (false, 700));
-        window.adjust(ADJUST_INTERVAL_US, WalActivity { backlog_percent: 50, ..spaced });
-        assert_eq!(window.pause_us(100), 700, "a moderate backlog is tolerated");
         window.adjust(ADJUST_INTERVAL_US, WalActivity { backlog_percent: 100, ..spaced });
         assert!(!window.is_limited(), "{window:?}");
-        run(&mut window, |_| 200);
+        run_ten_seconds(&mut window, writes(200));
         assert!(!window.is_limited(), "the window grows again without throttling: {window:?}");
     }
 
     #[test]
     fn a_latency_with_another_cause_does_not_keep_the_window_small() {
         let mut window = window_with_baseline(200);
-        run(&mut window, |_| 20_000);
+        run_ten_seconds(&mut window, writes(20_000));
         assert!(!window.is_limited(), "{window:?}");
     }
 

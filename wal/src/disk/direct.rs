@@ -10,16 +10,13 @@ use std::os::unix::fs::FileExt;
 use rustix::io::Errno;
 
 use super::aligned::{AlignedBuffer, BLOCK_BYTES};
-use super::yielding::yield_core;
+use super::yielding::copy_and_yield;
 
 /// Number of bytes copied and written at a time: one huge page on most machines.
 const BUFFER_BYTES: usize = 2 << 20;
 /// Minimum size of an O_DIRECT write. Below it, waiting for the disk costs more than allocating page cache
 /// pages.
 pub(crate) const BYTES_MIN: usize = 64 << 10;
-
-/// Number of bytes copied into the buffer between opportunities to yield the core.
-const COPY_STEP_BYTES: usize = 64 << 10;
 
 thread_local! {
     static BUFFER: RefCell<Option<AlignedBuffer>> = const { RefCell::new(None) };
@@ -39,6 +36,11 @@ pub(crate) fn split_at_page_boundaries(position: u64, total: usize, page_bytes: 
     (head, (total - head) / page_bytes * page_bytes)
 }
 
+/// Returns whether the slices need no copy, as for the zeros of WAL segments, the shared WAL, and most writes from the read cache.
+pub(crate) fn is_aligned(slices: &[&[u8]]) -> bool {
+    matches!(slices, [blocks] if blocks.as_ptr().addr().is_multiple_of(BLOCK_BYTES))
+}
+
 /// Writes slices to a file opened with O_DIRECT. `position` must be block-aligned, and the slices must add up
 /// to whole blocks. Returns false if the file system rejects the write or the buffer cannot be allocated; any
 /// part of the data may have been written in that case.
@@ -46,11 +48,8 @@ pub(crate) fn split_at_page_boundaries(position: u64, total: usize, page_bytes: 
 /// # Errors
 /// If the write fails.
 pub(crate) fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<bool> {
-    // Aligned memory needs no copy, so a thread that only fills WAL segments keeps no buffer.
-    if let [blocks] = slices
-        && blocks.as_ptr().addr().is_multiple_of(BLOCK_BYTES)
-    {
-        return write_blocks(file, blocks, position);
+    if is_aligned(slices) {
+        return write_blocks(file, slices[0], position);
     }
     BUFFER.with_borrow_mut(|buffer| {
         let buffer = match buffer {
@@ -65,17 +64,15 @@ pub(crate) fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<
         let (mut filled, mut at) = (0, position);
         for mut slice in slices.iter().copied() {
             while !slice.is_empty() {
-                let count = slice.len().min(COPY_STEP_BYTES - filled % COPY_STEP_BYTES);
+                let count = slice.len().min(buffer.len() - filled);
                 let (chunk, rest) = slice.split_at(count);
-                buffer[filled..filled + count].copy_from_slice(chunk);
+                copy_and_yield(&mut buffer[filled..filled + count], chunk);
                 (filled, slice) = (filled + count, rest);
                 if filled == buffer.len() {
                     if !write_blocks(file, buffer, at)? {
                         return Ok(false);
                     }
                     (filled, at) = (0, at + buffer.len() as u64);
-                } else if filled.is_multiple_of(COPY_STEP_BYTES) {
-                    yield_core();
                 }
             }
         }

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use rustix::fs::{AtFlags, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 /// Distinguishes a file from another that later gets its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +20,15 @@ pub struct FileId {
 impl FileId {
     pub(super) fn of(metadata: &Metadata) -> Self {
         Self { inode: metadata.ino(), created: metadata.created().ok() }
+    }
+
+    /// Returns whether a file that is still open has this name. Unlike [`Self::of_path`], it queries no timestamp, which the
+    /// next write would then have to update.
+    pub(crate) fn is_at(&self, path: &Path) -> bool {
+        match statx(CWD, &*super::PinnedPath::new(path), AtFlags::STATX_DONT_SYNC, StatxFlags::INO) {
+            Ok(status) => status.stx_ino == self.inode,
+            Err(error) => error != rustix::io::Errno::NOENT,
+        }
     }
 
     /// Returns the file that has this name now, if any.

@@ -41,6 +41,7 @@ pub(crate) use pinned::PinnedDirectory;
 pub use pinned::PinnedPath;
 pub use retry_on_emfile::{RetryOnEmfile, is_out_of_descriptors};
 pub use sim::SimDisk;
+pub(crate) use yielding::copy_and_yield;
 
 use crate::shard_wal::{WalError, WalWrite};
 use crate::types::WalWriteNumber;
@@ -57,6 +58,12 @@ pub trait WalDevice {
     /// If a disk operation fails. The caller must abort the process, unless [`WalError::is_transient`] returns
     /// true, in which case the write may be retried.
     async fn write_turn(&mut self, wal_write: &WalWrite) -> Result<WalWriteNumber, WalError>;
+
+    /// Returns whether this slot is open and still has a name, so that a write to it may be postponed. Internal.
+    #[doc(hidden)]
+    fn is_slot_usable(&self, _slot: u32) -> bool {
+        false
+    }
 }
 
 /// How a file is opened.
@@ -217,6 +224,12 @@ pub trait Mapping: Send + Sync {
 
     /// Sets whether [`Self::populate`] may also start to read the pages around its range, as it does by default.
     fn set_readahead(&self, _is_enabled: bool) {}
+
+    /// Returns when the file was last modified, if that is known.
+    #[doc(hidden)]
+    fn modified(&self) -> Option<std::time::SystemTime> {
+        None
+    }
 
     /// Whether the mapping is empty.
     fn is_empty(&self) -> bool {

@@ -27,7 +27,8 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::SystemTime;
 
 use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use rustix::fs::{FallocateFlags, OFlags};
@@ -252,13 +253,16 @@ impl DiskFile for OsFile {
         let total: usize = slices.iter().map(|slice| slice.len()).sum();
         let (head, aligned_bytes) =
             direct::split_at_page_boundaries(position, total, rustix::param::page_size());
-        if aligned_bytes >= direct::BYTES_MIN
+        let needs_no_copy = aligned_bytes == total && direct::is_aligned(slices);
+        if (aligned_bytes >= direct::BYTES_MIN || needs_no_copy)
             && let Some(file) = self.direct()
         {
             let (before, rest) = split_at(slices, head);
             let (body, tail_slices) = split_at(&rest, aligned_bytes);
             let body_at = position + head as u64;
-            yield_core();
+            if !needs_no_copy {
+                yield_core();
+            }
             self.write_slices(&before, position, ReadWriteFlags::empty())?;
             if !direct::write(file, &body, body_at)? {
                 self.write_slices(&body, body_at, ReadWriteFlags::empty())?;
@@ -323,7 +327,8 @@ impl DiskFile for OsFile {
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
         let map = MmapOptions::new().len(len).map_raw_read_only(&self.file)?;
         let registration = Registration::new(map.as_ptr().addr(), len, &self.file);
-        Ok(Arc::new(OsMapping { _registration: registration, map, has_readahead: Mutex::new(true) }))
+        let file = Arc::downgrade(&self.file);
+        Ok(Arc::new(OsMapping { _registration: registration, map, file, has_readahead: Mutex::new(true) }))
     }
 
     fn is_unused(&self) -> io::Result<bool> {
@@ -354,6 +359,7 @@ struct OsMapping {
     // ORDER: dropped before the mapping.
     _registration: Registration,
     map: MmapRaw,
+    file: Weak<File>,
     /// Locked while the kernel's setting changes, so that both agree.
     has_readahead: Mutex<bool>,
 }
@@ -408,6 +414,10 @@ impl Mapping for OsMapping {
             }
         }
         Ok(())
+    }
+
+    fn modified(&self) -> Option<SystemTime> {
+        self.file.upgrade()?.metadata().ok()?.modified().ok()
     }
 
     fn set_readahead(&self, is_enabled: bool) {

@@ -94,14 +94,21 @@ impl<P: AsyncFn()> UringWalWriter<P> {
     }
 }
 
+fn check_slot(file: &DmaFile) -> io::Result<()> {
+    // SAFETY: `file` keeps the descriptor open during the call.
+    check_still_linked(unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) }).map(drop)
+}
+
 impl<P: AsyncFn()> WalDevice for UringWalWriter<P> {
+    fn is_slot_usable(&self, slot: u32) -> bool {
+        self.current_slot.as_ref().is_some_and(|(open, file)| *open == slot && check_slot(file).is_ok())
+    }
+
     async fn write_turn(&mut self, wal_write: &WalWrite) -> Result<WalWriteNumber, WalError> {
         let path = &wal_write.path;
         self.open_slot(wal_write).await.map_err(WalError::io(OPENING, path))?;
         let Some((_, file)) = &self.current_slot else { unreachable!("just opened") };
-        // SAFETY: `file` keeps the descriptor open during the call.
-        check_still_linked(unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) })
-            .map_err(WalError::io(OPENING, path))?;
+        check_slot(file).map_err(WalError::io(OPENING, path))?;
         let direct_write_files = write_directly(&wal_write.placed, &self.yield_now).await?;
         let buffer = encode(file, &mut self.pool, wal_write, &self.yield_now).await;
         // ORDER: the sync starts only after the write has completed, because io_uring does not order

@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 /// Shortest time between two yields.
 const YIELD_INTERVAL_MIN: Duration = Duration::from_micros(20);
 
+/// Number of bytes copied between opportunities to yield the core.
+const COPY_STEP_BYTES: usize = 64 << 10;
+
 thread_local! {
     static NEXT_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
 }
@@ -19,6 +22,20 @@ thread_local! {
 /// Yields the core, unless the time since the previous yield is shorter than that yield's duration.
 pub(super) fn yield_core() {
     yield_if_due(Instant::now, std::thread::yield_now);
+}
+
+/// Copies bytes, and offers the core to other threads whenever the destination crosses a step.
+pub(crate) fn copy_and_yield(mut to: &mut [u8], mut from: &[u8]) {
+    loop {
+        let step_bytes = COPY_STEP_BYTES - to.as_ptr().addr() % COPY_STEP_BYTES;
+        if from.len() < step_bytes {
+            return to.copy_from_slice(from);
+        }
+        let (step, rest) = to.split_at_mut(step_bytes);
+        step.copy_from_slice(&from[..step_bytes]);
+        (to, from) = (rest, &from[step_bytes..]);
+        yield_core();
+    }
 }
 
 fn yield_if_due(now: impl Fn() -> Instant, yield_now: impl FnOnce()) {

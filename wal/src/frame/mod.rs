@@ -122,10 +122,35 @@ impl SegmentHeader {
     /// Encodes the header block of a segment.
     #[must_use]
     pub fn block(identity: &WalIdentity, info: SegmentInfo) -> Vec<u8> {
+        Self::encode(
+            identity,
+            if info.has_places { FORMAT_VERSION } else { VERSION_WITHOUT_DIRECT_WRITES },
+            info,
+        )
+    }
+
+    /// Encodes the guard of the shared WAL with this id: the header of an empty segment whose format no build reads.
+    pub(crate) fn guard_block(identity: &WalIdentity, version: u32, id: u64) -> Vec<u8> {
+        let info = SegmentInfo {
+            sequence: WalSeq(id),
+            oldest_live: WalSeq(0),
+            len: BLOCK as u64,
+            has_places: false,
+        };
+        Self::encode(identity, version, info)
+    }
+
+    /// Returns the id in a guard, unless that is corrupt.
+    pub(crate) fn guard_id(block: &[u8]) -> Option<u64> {
+        let is_guard = matches!(Self::read_any(block), Err(SegmentHeaderError::Version(_)));
+        Some(Self::read_from_prefix(block).ok().filter(|_| is_guard)?.0.sequence.get())
+    }
+
+    fn encode(identity: &WalIdentity, version: u32, info: SegmentInfo) -> Vec<u8> {
         let mut header = SegmentHeader {
             magic: SEGMENT_MAGIC,
             crc: U32::new(0),
-            version: U32::new(if info.has_places { FORMAT_VERSION } else { VERSION_WITHOUT_DIRECT_WRITES }),
+            version: U32::new(version),
             sequence: U64::new(info.sequence.0),
             oldest_live: U64::new(info.oldest_live.0),
             segment_len: U64::new(info.len),

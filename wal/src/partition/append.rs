@@ -401,6 +401,7 @@ impl<'a> AppendPlan<'a> {
             writes,
             snapshots: self.snapshots.clone(),
             bypasses_page_cache,
+            uses_read_cache: false,
             pooled_bytes_max: 0,
         }
     }

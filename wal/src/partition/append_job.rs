@@ -14,6 +14,7 @@ use super::names::{
     METADATA_FILE, PartitionIdentity, SegmentFileKind, SegmentFiles, topic_id_in, topic_id_text,
 };
 use super::pool::zero_terminator_range;
+use super::read_cache::StagedRun;
 use crate::batch::LENGTH_PREFIX_BYTES;
 use crate::direct_write::zeros;
 use crate::disk::destroy::{self, Reason};
@@ -53,6 +54,8 @@ pub(super) struct AppendJob {
     pub(super) snapshots: Vec<ProducerSnapshot>,
     /// Whether to bypass the page cache, because the batches are not expected to be read soon.
     pub(super) bypasses_page_cache: bool,
+    /// Whether the read cache keeps the batches that the page cache will lack.
+    pub(super) uses_read_cache: bool,
     /// Maximum size of a segment pool file that a new segment may reuse.
     pub(super) pooled_bytes_max: u64,
 }
@@ -130,15 +133,31 @@ impl AppendJob {
         for snapshot in &self.snapshots {
             overwrite_file(disk, &snapshot_path(&self.dir, snapshot.offset), &snapshot.bytes)?;
         }
+        let mut cached = Vec::new();
         for (files, _, write) in &self.writes {
+            let staged = self.stage_in_read_cache(write).unwrap_or_default();
             for file_kind in SegmentFileKind::ALL {
-                self.write_segment_file(disk, files, file_kind, write)?;
+                self.write_segment_file(disk, files, file_kind, write, &staged)?;
             }
             if write.truncates_log {
                 self.truncate_log(disk, files, write)?;
             }
+            cached.extend((!staged.is_empty()).then_some((files.id, staged)));
         }
+        // ORDER: after the last write, because the retry of a failed job may put other batches at these positions.
+        cached.into_iter().for_each(|(segment, staged)| self.cache.read_cache().publish(segment, staged));
         Ok(())
+    }
+
+    fn stage_in_read_cache(&self, write: &SegmentWrite) -> Option<Vec<StagedRun>> {
+        let (position, bytes) = write.extent(SegmentFileKind::Log);
+        let misses_page_cache = self.is_past_page_cache(bytes) || !write.direct_ranges.is_empty();
+        (self.uses_read_cache && misses_page_cache)
+            .then(|| self.cache.read_cache().stage(position, &write.log))?
+    }
+
+    fn is_past_page_cache(&self, bytes: u64) -> bool {
+        self.bypasses_page_cache && bytes >= UNCACHED_WRITE_BYTES_MIN
     }
 
     /// Truncates a closed segment's `.log` file after its last batch.
@@ -164,6 +183,7 @@ impl AppendJob {
         files: &SegmentFiles,
         file_kind: SegmentFileKind,
         write: &SegmentWrite,
+        staged: &[StagedRun],
     ) -> Result<(), FilesError> {
         let (at, bytes) = write.extent(file_kind);
         if bytes == 0 {
@@ -173,7 +193,7 @@ impl AppendJob {
         let to_error = |error| FilesError::write(&path, "writing", error);
         let file = self.cache.writer(disk, files, file_kind).map_err(to_error)?;
         match file_kind {
-            SegmentFileKind::Log => return self.write_batches(&*file, files, write),
+            SegmentFileKind::Log => return self.write_batches(&*file, files, write, staged),
             SegmentFileKind::Index => file.write_all_at(&write.index, at),
             SegmentFileKind::Raft => file.write_all_at(&write.raft, at),
         }
@@ -191,13 +211,17 @@ impl AppendJob {
         file: &dyn DiskFile,
         files: &SegmentFiles,
         write: &SegmentWrite,
+        staged: &[StagedRun],
     ) -> Result<(), FilesError> {
         let path = files.path(SegmentFileKind::Log);
         let to_error = |error| FilesError::write(&path, "writing", error);
         let (start, bytes) = write.extent(SegmentFileKind::Log);
         let end_marker = zero_terminator_range(start + bytes, files.stale_to());
         let end_marker = zeros((end_marker.end - end_marker.start) as usize);
-        let mut parts = write.unwritten_parts();
+        let mut parts = match staged {
+            [] => write.unwritten_parts(write.log.iter()),
+            _ => write.unwritten_parts(staged.iter().map(|run| &run.bytes)),
+        };
         if let Some((_, slices)) = parts.last_mut().filter(|_| !end_marker.is_empty()) {
             slices.push(&end_marker);
         }
@@ -211,7 +235,11 @@ impl AppendJob {
             (*at, slices[0], deferred_length) = (*at + LENGTH_PREFIX_BYTES as u64, rest, Some(length));
         }
         for (at, slices) in &parts {
-            write_slices(file, *at, slices, self.bypasses_page_cache).map_err(to_error)?;
+            match self.is_past_page_cache(slices.iter().map(|slice| slice.len() as u64).sum()) {
+                true => file.write_past_cache_at(slices, *at),
+                false => file.write_vectored_at(slices, *at),
+            }
+            .map_err(to_error)?;
         }
         let Some(length) = deferred_length else { return Ok(()) };
         file.fdatasync().map_err(|error| fatal(&path, "fdatasync", error))?;
@@ -220,23 +248,24 @@ impl AppendJob {
 }
 
 impl SegmentWrite {
-    /// Returns the parts of the batches that are not in the file yet, with their positions.
-    fn unwritten_parts(&self) -> Vec<(u64, Vec<&[u8]>)> {
-        let mut parts = vec![(self.log_position, Vec::new())];
+    /// Returns the parts of the batches that are not in the file yet, with their positions. `runs` are the bytes of `log`, cut
+    /// only between batches.
+    fn unwritten_parts<'a>(&self, runs: impl Iterator<Item = &'a Bytes>) -> Vec<(u64, Vec<&'a [u8]>)> {
+        let mut parts = Vec::new();
+        let mut part = (self.log_position, Vec::new());
         let mut direct_ranges = self.direct_ranges.iter().peekable();
         let mut at = self.log_position;
-        for batch in &self.log {
-            let end = at + batch.len() as u64;
-            let (_, slices) = parts.last_mut().expect("there is always one");
-            match direct_ranges.next_if(|direct_range| direct_range.end <= end) {
-                None => slices.push(&batch[..]),
-                Some(direct_range) => {
-                    slices.push(&batch[..(direct_range.start - at) as usize]);
-                    parts.push((direct_range.end, vec![&batch[(direct_range.end - at) as usize..]]));
-                }
+        for run in runs {
+            let (mut rest, end) = (&run[..], at + run.len() as u64);
+            while let Some(direct_range) = direct_ranges.next_if(|direct_range| direct_range.end <= end) {
+                part.1.push(&rest[..(direct_range.start - at) as usize]);
+                parts.push(std::mem::replace(&mut part, (direct_range.end, Vec::new())));
+                (rest, at) = (&rest[(direct_range.end - at) as usize..], direct_range.end);
             }
+            part.1.push(rest);
             at = end;
         }
+        parts.push(part);
         parts
     }
 
@@ -255,20 +284,6 @@ impl SegmentWrite {
 /// Returns the path of the producer snapshot for an offset.
 pub(super) fn snapshot_path(dir: &std::path::Path, offset: KafkaOffset) -> PathBuf {
     dir.join(super::names::file_name(offset, "snapshot"))
-}
-
-fn write_slices(
-    file: &dyn DiskFile,
-    at: u64,
-    slices: &[&[u8]],
-    bypasses_page_cache: bool,
-) -> std::io::Result<()> {
-    let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
-    if bypasses_page_cache && bytes >= UNCACHED_WRITE_BYTES_MIN {
-        file.write_past_cache_at(slices, at)
-    } else {
-        file.write_vectored_at(slices, at)
-    }
 }
 
 fn reserve(file: &dyn DiskFile, at: u64, bytes: u64) -> std::io::Result<()> {

@@ -15,6 +15,7 @@ use super::direct_read::ReadBuffers;
 use super::mapped::{IdleWindows, MappedLog};
 use super::names::{SegmentFileKind, SegmentFiles};
 use super::pool::SegmentPool;
+use super::read_cache::ReadCache;
 use crate::disk::{Disk, DiskFile, Mapping, OpenMode};
 
 /// Number of bytes by which the mapping of a growing segment extends beyond its end, so that it also serves
@@ -30,6 +31,7 @@ pub struct FileCache {
     /// Buffers for reads that bypass the page cache.
     pub(super) buffers: Arc<ReadBuffers>,
     pub(super) pool: SegmentPool,
+    read_cache: Arc<ReadCache>,
 }
 
 impl fmt::Debug for FileCache {
@@ -94,6 +96,7 @@ impl FileCache {
             idle_windows: idle,
             buffers,
             pool: SegmentPool::default(),
+            read_cache: Arc::default(),
         }
     }
 
@@ -113,6 +116,13 @@ impl FileCache {
     #[must_use]
     pub fn pooled_bytes(&self) -> u64 {
         self.pool.bytes()
+    }
+
+    /// Returns the node's read cache.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_cache(&self) -> &Arc<ReadCache> {
+        &self.read_cache
     }
 
     /// Evicts the least recently used half of the cache, to free file descriptors for other work.
@@ -221,6 +231,7 @@ impl FileCache {
     pub(super) fn drop_segment(&self, files: &SegmentFiles) {
         files.set_dropped();
         self.evict_segment(files);
+        self.read_cache.discard(files.id);
     }
 
     /// Evicts all entries of a segment. Its files are reopened when they are next needed.

@@ -61,6 +61,7 @@ mod pool;
 mod preallocate;
 mod raft_log_file;
 mod read;
+mod read_cache;
 mod retention;
 mod salvage;
 mod scan;
@@ -68,6 +69,7 @@ mod segment;
 mod set_aside;
 #[cfg(test)]
 mod tests;
+mod verified;
 mod verify;
 mod view;
 mod walk;
@@ -101,6 +103,8 @@ use raft_log_file::RaftFileHeader;
 pub use raft_log_file::TermRun;
 pub(crate) use raft_log_file::VERSION_COMPACTED as RAFT_FILE_VERSION;
 pub use read::{READ_BYTES_MAX, ReadBatches};
+#[doc(hidden)]
+pub use read_cache::ReadCache;
 pub use salvage::{SalvageTo, Salvaged};
 use segment::{Segment, SegmentSummary};
 pub use set_aside::ReplacedReplicaDir;
@@ -169,6 +173,7 @@ pub struct PartitionLog {
     /// ms).
     pending_unlinks: VecDeque<(u64, Vec<PathBuf>)>,
     bypasses_page_cache: bool,
+    uses_read_cache: bool,
     /// Whether a new segment reuses a file from the segment pool, if one is available.
     uses_pool: bool,
     /// Whether the next append closes the active segment.
@@ -204,6 +209,7 @@ impl PartitionLog {
             durable_snapshot_offset: None,
             pending_unlinks: VecDeque::new(),
             bypasses_page_cache: false,
+            uses_read_cache: false,
             uses_pool: false,
             is_roll_requested: false,
             has_received_gaps: false,

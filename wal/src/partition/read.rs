@@ -2,7 +2,7 @@
 //! picks the segment ([`SegmentView`]). The index lookup, page faults and checksum verification happen in the
 //! job, on a helper thread.
 //!
-//! Every returned batch has been verified against its checksum, so that a flipped bit on one disk never
+//! Every batch from a file has been verified against its checksum, so that a flipped bit on one disk never
 //! reaches a consumer or another replica. Together with the header scan, this costs a measured 0.09 s per GB,
 //! less than the copy to the socket.
 
@@ -157,20 +157,24 @@ impl SegmentView {
         up_to: KafkaOffset,
         max_bytes: usize,
         min_one_batch: bool,
+        is_for_consumer: bool,
     ) -> Result<ReadBatches, FilesError> {
         let mut log = self.open_log_view(disk)?;
         let cursor = self.seek(disk, |entry| entry.offset <= from)?;
         self.load(disk, &mut log, cursor.position, max_bytes);
+        if is_for_consumer {
+            log.trust_earlier_reads(cursor.position, max_bytes.min(READ_BYTES_MAX));
+        }
         let read = self.read_at(&mut log, cursor, from..up_to, max_bytes, min_one_batch)?;
         let end = log.end() - read.left_bytes;
         log.record_read(&(end - read.data.len() as u64..end));
         Ok(read)
     }
 
-    /// Loads the bytes of one read, if it is cheaper to bypass the page cache.
+    /// Loads the bytes of one read, if the read cache has them or it is cheaper to bypass the page cache.
     pub(super) fn load(&self, disk: &dyn Disk, log: &mut LogView, position: u64, max_bytes: usize) {
         let open = || self.cache.reader(disk, &self.files, SegmentFileKind::Log);
-        log.load(open, self.files.id, &self.cache.buffers, position, max_bytes.min(READ_BYTES_MAX));
+        log.load(open, self.files.id, &self.cache, position, max_bytes.min(READ_BYTES_MAX));
     }
 
     /// Like [`Self::read`], from a position at or before the first batch.
@@ -186,7 +190,9 @@ impl SegmentView {
         let mut start = None;
         while cursor.position < log.end() {
             let header_end = cursor.position + HEADER_BYTES as u64;
-            if start.is_some() && !log.is_in_same_source(&(cursor.position..header_end)) {
+            if start.is_none() {
+                log.skip_to(cursor.position);
+            } else if !log.is_in_same_source(&(cursor.position..header_end)) {
                 break;
             }
             let info = match log.header(cursor.position, cursor.offset) {

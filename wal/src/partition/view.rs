@@ -1,6 +1,6 @@
 //! A view of a segment's `.log` file through its mapping. All batch reads use it: fetches, recovery and
-//! dumps. If part of the file was read bypassing the page cache ([`super::direct_read`]), the view serves that
-//! part from the read buffer.
+//! dumps. If part of the file is in the [`ReadCache`], or was read bypassing the page cache ([`super::direct_read`]), the view
+//! serves that part from memory.
 //!
 //! Pages are populated before they are accessed, so that an unreadable sector causes an error and not a
 //! SIGBUS (core/docs/safety.md, rule 7). A `LogView` is used on helper threads and at startup, never on a
@@ -9,12 +9,15 @@
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 
-use super::direct_read::{LoadedRange, ReadBuffers, ReadRequest};
+use super::cache::FileCache;
+use super::direct_read::{LoadedRange, ReadRequest};
 use super::error::FilesError;
 use super::mapped::{MappedLog, RangeGuard};
+use super::read_cache::{Lookup, ReadCache};
 use crate::batch::{BatchInfo, HEADER_BYTES, check_crc, peek};
 use crate::disk::DiskFile;
 use crate::types::KafkaOffset;
@@ -33,8 +36,15 @@ pub(super) struct LogView {
     populated: Range<u64>,
     /// Keeps the populated range mapped while it is scanned.
     range_guard: RangeGuard,
-    /// The bytes that were read bypassing the page cache.
+    /// The bytes that were read bypassing the page cache, or found in the read cache.
     loaded: Option<LoadedRange>,
+    /// The read cache and the segment's id, if the view may use that cache.
+    read_cache: Option<(Arc<ReadCache>, u64)>,
+    is_in_read_cache: bool,
+    /// Where the read cache begins or ceases to have the bytes. A read ends there.
+    source_end: u64,
+    /// For a consumer's read through the mapping: the file's modification time, and the bytes that need no verification.
+    trusted: Option<(SystemTime, Range<u64>)>,
 }
 
 impl LogView {
@@ -42,28 +52,75 @@ impl LogView {
     pub(super) fn new(map: Arc<MappedLog>, path: PathBuf, end: u64) -> Self {
         assert!(end <= map.len() as u64, "the mapping covers what is read");
         let range_guard = map.pin_range(0..0);
-        Self { map, path, end, populated: 0..0, range_guard, loaded: None }
+        Self {
+            map,
+            path,
+            end,
+            populated: 0..0,
+            range_guard,
+            loaded: None,
+            read_cache: None,
+            is_in_read_cache: false,
+            source_end: u64::MAX,
+            trusted: None,
+        }
     }
 
-    /// Reads up to `bytes` bytes from `position` into a read buffer, bypassing the page cache. Does nothing
-    /// if reading through the mapping is cheaper.
+    /// Finds the batch at `position` in the read cache. Otherwise reads up to `bytes` bytes from there into a read buffer,
+    /// unless reading through the mapping is cheaper.
     pub(super) fn load(
         &mut self,
         open: impl FnOnce() -> std::io::Result<Arc<dyn DiskFile>>,
         segment: u64,
-        buffers: &Arc<ReadBuffers>,
+        cache: &FileCache,
         position: u64,
         bytes: usize,
     ) {
-        let (end, range) = (self.end, position..self.end.min(position + bytes as u64));
-        self.loaded = ReadRequest { segment, map: &self.map, buffers, range, end }.load(open);
+        (self.read_cache, self.source_end) = (Some((cache.read_cache().clone(), segment)), position);
+        self.skip_to(position);
+        if !self.is_in_read_cache {
+            let end = self.end.min(self.source_end);
+            let (buffers, range) = (&cache.buffers, position..end.min(position + bytes as u64));
+            self.loaded = ReadRequest { segment, map: &self.map, buffers, range, end }.load(open);
+        }
     }
 
-    /// Counts a read of these batches if it bypassed the page cache. The requested range must not count, because
-    /// the next read requests the batch again that did not fit.
+    /// Lets a read through the mapping rely on earlier reads of the same cached pages, and loads those in one step.
+    pub(super) fn trust_earlier_reads(&mut self, position: u64, bytes: usize) {
+        let Some(modified) = self.loaded.is_none().then(|| self.map.modified()).flatten() else { return };
+        let wanted = position..self.end.min(self.source_end).min(position + bytes as u64);
+        let is_resident =
+            || self.map.resident_bytes(to_usize(wanted.clone())) == to_usize(wanted.clone()).len();
+        let trusted = self.map.verified.find(modified, wanted.clone(), is_resident);
+        // The read itself finds an error again, at the batch that it concerns.
+        let _ = (!trusted.is_empty()).then(|| self.bytes(trusted.clone()));
+        self.trusted = Some((modified, trusted));
+    }
+
+    /// Follows a reader that has returned nothing yet to the batch at `position`, which may have another source.
+    pub(super) fn skip_to(&mut self, position: u64) {
+        let Some((cache, segment)) = self.read_cache.as_ref().filter(|_| position >= self.source_end) else {
+            return;
+        };
+        (self.source_end, self.loaded) = match cache.find(*segment, position) {
+            Lookup::Hit(run) => (run.range.end, Some(run)),
+            Lookup::MissUntil(end) => (end, None),
+        };
+        self.is_in_read_cache = self.loaded.is_some();
+    }
+
+    /// Records the batches that a read returns. The requested range must not count, because the next read requests the batch
+    /// again that did not fit.
     pub(super) fn record_read(&self, batches: &Range<u64>) {
-        if self.loaded.is_some() {
-            self.map.uncached_reads.record_read(batches, self.map.len());
+        match (&self.read_cache, &self.trusted) {
+            (Some((cache, _)), _) if self.is_in_read_cache => {
+                cache.count_hit(to_usize(batches.clone()).len())
+            }
+            _ if self.loaded.is_some() => self.map.uncached_reads.record_read(batches, self.map.len()),
+            (_, Some((modified, _))) if !batches.is_empty() => {
+                self.map.verified.add(*modified, batches.clone())
+            }
+            _ => {}
         }
     }
 
@@ -72,9 +129,9 @@ impl LogView {
         self.loaded = Some(loaded);
     }
 
-    /// Whether a range can be read from the same source (read buffer or mapping) as the preceding bytes.
+    /// Whether a range can be read from the same source (read cache, read buffer or mapping) as the preceding bytes.
     pub(super) fn is_in_same_source(&self, range: &Range<u64>) -> bool {
-        self.loaded.as_ref().is_none_or(|loaded| range.end <= loaded.range.end)
+        range.end <= self.loaded.as_ref().map_or(self.source_end, |loaded| loaded.range.end)
     }
 
     /// Returns the read buffer and the position of `range` in it, if the buffer covers the range.
@@ -130,7 +187,13 @@ impl LogView {
     /// Loads the batch with this header, verifies its checksum and returns its bytes.
     pub(super) fn verified_batch(&mut self, position: u64, info: &BatchInfo) -> Result<&[u8], FilesError> {
         let range = position..position + info.size_bytes as u64;
-        if let Err(error) = check_crc(self.bytes(range.clone())?) {
+        // The read cache has the very bytes that were verified when they arrived.
+        let is_verified = self.is_in_read_cache && self.loaded(&range).is_some()
+            || self
+                .trusted
+                .as_ref()
+                .is_some_and(|(_, trusted)| trusted.start <= range.start && range.end <= trusted.end);
+        if !is_verified && let Err(error) = check_crc(self.bytes(range.clone())?) {
             return Err(self.corrupt(position, error.to_string()));
         }
         self.bytes(range)
@@ -169,7 +232,8 @@ impl LogView {
             return Ok(self.loaded(&range).map_or(&[], |(bytes, range)| &bytes[range]));
         }
         if range.start < self.populated.start || range.end > self.populated.end {
-            let window = range.start..self.end.min(range.end.max(range.start + WINDOW_BYTES));
+            let window =
+                range.start..range.end.max(self.end.min(self.source_end).min(range.start + WINDOW_BYTES));
             let range_guard = self.map.pin_range(to_usize(window.clone()));
             let mut at = window.start;
             while at < window.end {

@@ -76,6 +76,7 @@ impl<'a> EntryScanner<'a> {
                     .log
                     .corrupt(position, format!("the batch of raft index {index} is missing")));
             }
+            self.log.skip_to(position);
             let info = self.log.header(position, self.cursor.offset)?;
             let Some(term) = info.leader_epoch.term() else {
                 return Err(self.log.corrupt(position, "the batch has no leader epoch"));

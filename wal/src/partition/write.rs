@@ -146,6 +146,7 @@ impl PartitionLog {
         plan.snapshots.dedup_by_key(|snapshot| snapshot.offset);
         let create = (!self.is_created).then(|| self.identity.clone());
         let mut job = plan.take_job(create, self.bypasses_page_cache);
+        job.uses_read_cache = self.uses_read_cache;
         job.pooled_bytes_max = if self.uses_pool { policy.segment_bytes } else { 0 };
         let snapshots = plan.snapshots.iter().map(|snapshot| snapshot.offset).collect();
         let (segments, continues) = (plan.segments, plan.continues_segment);
@@ -163,6 +164,12 @@ impl PartitionLog {
     /// batches from its files. Reads still work, but go to the disk.
     pub fn set_bypasses_page_cache(&mut self, bypasses_page_cache: bool) {
         self.bypasses_page_cache = bypasses_page_cache;
+    }
+
+    /// Sets whether batches that bypass the page cache are kept in the node's read cache.
+    #[doc(hidden)]
+    pub fn set_uses_read_cache(&mut self, uses_read_cache: bool) {
+        self.uses_read_cache = uses_read_cache;
     }
 
     /// Whether writes of batches bypass the page cache.

@@ -1,17 +1,19 @@
-//! `chronik-server log dump FILE` for a WAL segment: prints its WAL writes and frames as
+//! `chronik-server log dump FILE` for a WAL segment or the shared WAL: prints its WAL writes and frames as
 //! human-readable lines.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 
 use super::scan::{ScanResult, ScannedFrame, SegmentScan};
-use crate::disk::{Disk, OpenMode};
+use crate::disk::{Disk, OpenMode, SimDisk};
 use crate::entry::EntryKind;
 use crate::frame::{
     BLOCK, DirectBatchPayload, FIRST_WRITE_POSITION, FrameKind, SegmentHeader, SegmentHeaderError,
-    decode_checkpoint, decode_state,
+    WalWriteInfo, decode_checkpoint, decode_state,
 };
 use crate::records::{Detail, write_records};
+use crate::shard_wal::slot_path;
+use crate::shared_wal::{self, GUARD_SLOT};
 use crate::types::WalWriteNumber;
 
 /// Why a dump ended early.
@@ -28,12 +30,12 @@ pub enum DumpError {
     Header(String, SegmentHeaderError),
 }
 
-/// Whether the file starts like a WAL segment. Returns false if it cannot be read.
+/// Whether the file starts like a WAL segment or the shared WAL. Returns false if it cannot be read.
 #[must_use]
 pub fn is_segment(disk: &dyn Disk, path: &Path) -> bool {
     let mut block = [0; BLOCK];
     let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_exact_at(&mut block, 0));
-    read.is_ok() && SegmentHeader::has_magic(&block)
+    read.is_ok() && (SegmentHeader::has_magic(&block) || shared_wal::has_magic(&block))
 }
 
 /// Writes one line for the segment, for each WAL write and for each frame. Entries show group, index, term
@@ -53,6 +55,13 @@ pub fn dump_segment(
     let file = disk.open(path, OpenMode::Read).map_err(to_dump_error)?;
     let mut block = vec![0; BLOCK];
     file.read_exact_at(&mut block, 0).map_err(to_dump_error)?;
+    if SegmentHeader::guard_id(&block).is_some() && path.ends_with(slot_path(Path::new(""), GUARD_SLOT)) {
+        return writeln!(out, "guard: this shard's newest writes may be only in ../shared")
+            .map_err(to_dump_error);
+    }
+    if shared_wal::has_magic(&block) {
+        return dump_shared_wal(disk, path, detail, out).map_err(to_dump_error);
+    }
     let (owner, info) = SegmentHeader::read_any(&block)
         .map_err(|header_error| DumpError::Header(path.display().to_string(), header_error))?;
     writeln!(
@@ -77,22 +86,49 @@ pub fn dump_segment(
             }
             ScanResult::Unreadable(error) => return Err(to_dump_error(error)),
         };
-        writeln!(
-            out,
-            "turn {} at {position}, {} durable, {} frames",
-            wal_write.turn, wal_write.durable, wal_write.frames
-        )
-        .map_err(to_dump_error)?;
-        for frame in scan.frames(position, wal_write) {
-            writeln!(out, "  {}", format_frame(&frame)).map_err(to_dump_error)?;
-            let is_entry = matches!(frame.info.kind, FrameKind::Entry | FrameKind::Rewritten);
-            if detail == Detail::Records && is_entry && frame.info.entry_kind == EntryKind::Batch {
-                write_records(frame.payload, out).map_err(to_dump_error)?;
-            }
-        }
+        print_write(&scan, (position, position), wal_write, detail, out).map_err(to_dump_error)?;
         position += wal_write.padded_len();
         last = wal_write.turn;
     }
+}
+
+/// Prints the copies in the shared WAL, by shard and in the order of their writes.
+fn dump_shared_wal(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> io::Result<()> {
+    for copy in shared_wal::read_copies(disk, path)? {
+        writeln!(out, "copy for segment {} of shard {}", copy.sequence, copy.owner.shard)?;
+        // The scan reads a file, so the copy becomes one in memory.
+        let (memory, path, limit) = (SimDisk::new(0), Path::new("/copy"), copy.blocks.len() as u64);
+        memory.put_file(path, copy.blocks);
+        let file = memory.open(path, OpenMode::Read)?;
+        let mut scan = SegmentScan::new(&*file, &copy.owner, copy.sequence, limit);
+        if let ScanResult::Valid(wal_write) = scan.read_wal_write(0, WalWriteNumber(0)) {
+            print_write(&scan, (0, copy.position), wal_write, detail, out)?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints the write that the scan has just read at the first position. The second is that in its segment.
+fn print_write(
+    scan: &SegmentScan<'_>,
+    (scanned_at, position): (u64, u64),
+    wal_write: WalWriteInfo,
+    detail: Detail,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    writeln!(
+        out,
+        "turn {} at {position}, {} durable, {} frames",
+        wal_write.turn, wal_write.durable, wal_write.frames
+    )?;
+    for frame in scan.frames(scanned_at, wal_write) {
+        writeln!(out, "  {}", format_frame(&frame))?;
+        let is_entry = matches!(frame.info.kind, FrameKind::Entry | FrameKind::Rewritten);
+        if detail == Detail::Records && is_entry && frame.info.entry_kind == EntryKind::Batch {
+            write_records(frame.payload, out)?;
+        }
+    }
+    Ok(())
 }
 
 /// Formats one frame as a line.

@@ -1,6 +1,7 @@
 //! WAL recovery: reads a shard's WAL at startup and reconstructs the durable state of each Raft group.
 //!
-//! Read-only; runs through the blocking [`Disk`] before the node serves requests. Record bytes are verified
+//! Runs through the blocking [`Disk`] before the node serves requests. It writes nothing but the shard's own writes from the
+//! shared WAL, which are part of its WAL already. Record bytes are verified
 //! but not kept: entries are returned as [`EntryLocation`]s and read on demand with [`EntryReader`]. Memory
 //! use is therefore about 100 bytes for each entry that the newest checkpoint does not cover, regardless of
 //! the entry's size.
@@ -37,6 +38,7 @@ use crate::entry::{EntryKind, FlushPoint, GroupState};
 use crate::frame::{BLOCK, SegmentHeader, SegmentHeaderError, SegmentInfo, WalIdentity};
 use crate::shard_wal::live_data::LiveDataTracker;
 use crate::shard_wal::{WalConfig, WalError, slot_of_name, slot_path};
+use crate::shared_wal;
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalSeq, WalWriteNumber};
 
 mod chain;
@@ -239,12 +241,15 @@ impl std::fmt::Debug for Slot {
     }
 }
 
-/// Recovers a shard's WAL. A missing or empty directory is an empty WAL.
+/// Recovers a shard's WAL. A missing or empty directory is an empty WAL. The node must be stopped, because this first
+/// completes the segments from the shared WAL.
 ///
 /// # Errors
 /// If the directory cannot be read, or holds segments of another owner or a newer format. Corruption is not
 /// an error: see [`Recovered::damage`].
 pub fn recover(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalError> {
+    // ORDER: reading the slots then syncs what this has added to them.
+    let shared = shared_wal::replay(disk, config)?;
     let slots = read_slots(disk, config)?;
     let mut recovered = chain::replay(&slots, &config.identity, (disk, &config.partitions));
     recovered.slots = slots;
@@ -256,6 +261,9 @@ pub fn recover(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalErro
             recovered.last_turn,
             mark::path(config).display()
         ));
+    }
+    if let Some(evidence) = shared.find_loss(config, recovered.last_turn) {
+        recovered.mark_incomplete(evidence);
     }
     if let Some(evidence) = crate::write_cache::find_loss(disk, &config.directory) {
         recovered.mark_incomplete(evidence);
@@ -272,8 +280,8 @@ fn read_slots(disk: &dyn Disk, config: &WalConfig) -> Result<Vec<Slot>, WalError
     // durable first.
     sync_dir_and_parent(disk, directory).map_err(WalError::io("fsync", directory))?;
     let names = disk.list_dir(directory).map_err(WalError::io("listing", directory))?;
-    let numbers: Vec<_> =
-        names.iter().filter(|entry| !entry.is_dir).filter_map(|entry| slot_of_name(&entry.name)).collect();
+    let numbers = names.iter().filter(|entry| !entry.is_dir).filter_map(|entry| slot_of_name(&entry.name));
+    let numbers = Vec::from_iter(numbers.filter(|number| *number != shared_wal::GUARD_SLOT));
     if numbers.len() > SLOTS_MAX {
         let problem =
             format!("{} has {} segment files, more than {SLOTS_MAX}", directory.display(), numbers.len());

@@ -1,10 +1,22 @@
 //! The methods through which the shard uses the write cache of its WAL (core/docs/safety.md, rule 33). Pure.
 
 use super::ShardWal;
+use crate::entry::LogEntry;
 use crate::types::{PeerId, RaftGroupId, RaftIndex, Term};
 use crate::write_cache::{CacheFile, CacheJob};
 
+/// Copying a batch of this size into the cache costs more than the rest of its early acknowledgement.
+const LARGE_BATCH_BYTES: usize = 32 << 10;
+
+/// With this many bytes ahead of a batch, the disk's throughput limits the producers, and not its latency.
+const BACKLOG_BYTES: usize = 256 << 10;
+
 impl ShardWal {
+    /// Returns false for a large batch behind a backlog. Its copy would cost time, and only let the backlog grow.
+    pub(super) fn is_worth_caching(&self, entry: &LogEntry) -> bool {
+        entry.data.len() < LARGE_BATCH_BYTES || self.in_flight_bytes + self.pending_bytes() < BACKLOG_BYTES
+    }
+
     /// Turns the caching of a replica's batches on or off. Removing the group turns it off.
     pub fn set_cached(&mut self, group: RaftGroupId, peer: PeerId, is_cached: bool) {
         match is_cached && self.config.cache_bytes > 0 {

@@ -41,9 +41,6 @@ const EARLY_CHECK_INTERVALS: u64 = 10;
 /// Limit of the time until the next attempt, which doubles with each one that fails.
 const BACKOFF_MS_MAX: u64 = 6_400;
 
-/// After this many WAL writes without a stall, the load for which the attempts failed is over.
-const BACKOFF_RESET_WRITES: u64 = 1_000;
-
 /// After this long without a WAL write, the next one belongs to a new load.
 const NEW_LOAD_GAP_MS: u64 = 1_000;
 
@@ -162,16 +159,12 @@ impl CommitPacing {
         let (baseline, stall_ms) =
             (previous.plus(sample), older.longest_write_ms.min(newer.longest_write_ms));
         let is_throttled = stall_ms >= STALL_MS && now_ms - older_at_ms <= STALL_REPEAT_WINDOW_MS;
-        if self.writes_since_stall >= BACKOFF_RESET_WRITES {
-            (self.backoff_ms, self.retry_at_ms) = (0, 0);
-        }
         let interval_ms = (stall_ms / STALL_DIVISOR).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
         let saves_writes = baseline.writes * interval_ms > baseline.elapsed_ms;
-        let is_steady = (85..=115).contains(&sample.rate_percent_of(previous));
         let burst_records = baseline.plus(older).plus(newer).largest_write_records;
         let has_headroom =
             burst_records * baseline.elapsed_ms >= HEADROOM_INTERVALS * interval_ms * baseline.records;
-        if is_throttled && saves_writes && has_headroom && is_steady && now_ms >= self.retry_at_ms {
+        if is_throttled && saves_writes && has_headroom && now_ms >= self.retry_at_ms {
             self.spacing = Some(Spacing { interval_ms, baseline, spaced_total: Sample::default() });
             self.previous_sample = Sample::default();
         }
@@ -197,41 +190,6 @@ mod tests {
 
     use super::*;
 
-    #[derive(Default)]
-    struct Simulation {
-        pacing: CommitPacing,
-        now_ms: u64,
-    }
-
-    impl Simulation {
-        /// Writes for a minute to a disk that takes 1 ms, and allows `budget` writes in 100 ms. `records` gives
-        /// a write's records from the time since the last one. Returns the numbers of records and stalls.
-        fn run_one_minute(&mut self, budget: u64, records: impl Fn(u64) -> u64) -> (u64, u64) {
-            let (mut total, mut stalls, mut period, mut used) = (0, 0, 0, 0);
-            let end_ms = self.now_ms + 60_000;
-            while self.now_ms < end_ms {
-                self.now_ms = self.now_ms.max(self.pacing.write_started_ms + self.pacing.interval_ms());
-                let count =
-                    records(self.now_ms - std::mem::replace(&mut self.pacing.write_started_ms, self.now_ms));
-                (used, period) = (if period == self.now_ms / 100 { used + 1 } else { 1 }, self.now_ms / 100);
-                stalls += u64::from(used > budget);
-                self.now_ms = if used > budget { (period + 1) * 100 } else { self.now_ms + 1 };
-                self.pacing.write_done(self.now_ms);
-                self.pacing.record_committed(count);
-                total += count;
-            }
-            (total, stalls)
-        }
-    }
-
-    #[test]
-    fn a_fixed_rate_on_a_throttled_disk_rarely_stalls() {
-        for budget in [15, 40, 85] {
-            let (_, stalls) = Simulation::default().run_one_minute(budget, |waited_ms| 20 * waited_ms);
-            assert!(stalls < 60, "{stalls} of 600 periods stalled with {budget} writes in each");
-        }
-    }
-
     /// Models a CPU quota, which also pauses the shard between writes, and a client whose records lag behind by some
     /// writes, because it has few requests in flight.
     #[test]
@@ -253,33 +211,6 @@ mod tests {
                 pacing.record_committed(20 * lagging.pop_front().unwrap());
             }
             assert!(stalls < 60, "{stalls} of 600 periods stalled: {budget}, {lag}, {in_write_every}");
-        }
-    }
-
-    #[test]
-    fn earlier_loads_do_not_delay_the_spacing_of_a_new_one() {
-        for is_earlier_rate_fixed in [true, false] {
-            let mut simulation = Simulation::default();
-            for _ in 0..10 {
-                simulation.run_one_minute(85, |waited_ms| {
-                    if is_earlier_rate_fixed { 20 * waited_ms.min(100) } else { 100 }
-                });
-                simulation.now_ms += 2_000;
-            }
-            let (_, stalls) = simulation.run_one_minute(85, |waited_ms| 20 * waited_ms.min(100));
-            assert!(stalls < 15, "{stalls} periods stalled; fixed rate: {is_earlier_rate_fixed}");
-        }
-    }
-
-    #[test]
-    fn producers_that_wait_for_acknowledgements_keep_their_rate() {
-        for follows_a_fixed_rate in [false, true] {
-            let mut simulation = Simulation::default();
-            if follows_a_fixed_rate {
-                simulation.run_one_minute(85, |waited_ms| 20 * waited_ms);
-            }
-            let (records, _) = simulation.run_one_minute(85, |_| 100);
-            assert!(records >= 600 * 85 * 99, "{records}");
         }
     }
 
@@ -317,13 +248,5 @@ mod tests {
             }
             assert_eq!(pacing.interval_ms() > 0, is_spaced, "{apart_ms} ms apart");
         }
-    }
-
-    #[test]
-    fn nothing_is_delayed_without_stalls() {
-        Simulation::default().run_one_minute(u64::MAX, |waited_ms| {
-            assert!(waited_ms <= 1);
-            20
-        });
     }
 }

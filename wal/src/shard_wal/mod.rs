@@ -104,6 +104,8 @@ pub struct ShardWal {
     sealed_writes: VecDeque<SealedWrite>,
     sealed_bytes: usize,
     in_flight: Option<WalWriteNumber>,
+    /// The size of that write in bytes, or 0.
+    in_flight_bytes: usize,
     /// Whether the in-flight WAL write failed with a transient error and is being retried.
     is_retrying: bool,
     /// Whether a request has waited for WAL space since the last segment was prepared.
@@ -137,7 +139,8 @@ impl ShardWal {
         self.sealed_bytes -= sealed.body_len + sealed.direct_len;
         // ORDER: one WAL write at a time. The existence of write n proves that write n − 1 was durable (rule
         // 1).
-        self.in_flight = Some(sealed.write_number);
+        (self.in_flight, self.in_flight_bytes) =
+            (Some(sealed.write_number), sealed.body_len + sealed.direct_len);
         let segment = self.segments.current();
         assert!(
             segment.sequence == sealed.sequence
@@ -161,6 +164,7 @@ impl ShardWal {
             frames: sealed.frames,
             body_len: sealed.body_len,
             placed: sealed.direct_writes,
+            deferred: Vec::new(),
         }
     }
 
@@ -170,7 +174,7 @@ impl ShardWal {
     /// If `wal_write` is not the write in flight.
     pub fn on_write_done(&mut self, wal_write: WalWriteNumber) {
         assert_eq!(self.in_flight, Some(wal_write), "the completed WAL write is the one in flight");
-        self.in_flight = None;
+        (self.in_flight, self.in_flight_bytes) = (None, 0);
         self.is_retrying = false;
         self.last_durable_write = wal_write;
         self.idle_since_ms = None;
@@ -408,13 +412,14 @@ impl LogSink for ShardWal {
         // Cap the commit index at this entry. Later entries may not reach the disk, and startup may then fill
         // their indexes with entries from the write cache.
         let commit = commit.min(entry.index);
+        let is_worth_caching = self.is_worth_caching(entry);
         match self.locate_direct_write(group, entry) {
             Some(planned_direct) => self.put_direct_batch(group, commit, entry, planned_direct),
             None => self.put_frame(entry_info(FrameKind::Entry, group, commit, entry), entry.data.clone()),
         }
         self.direct_writes.set_write_number(group, self.open_write.write_number);
         self.live_data.on_entry(self.open_write.sequence, self.open_write.write_number, group, entry.index);
-        self.cache.on_entry(group, entry, self.open_write.write_number);
+        self.cache.on_entry(group, entry, self.open_write.write_number, is_worth_caching);
     }
 
     fn put_state(&mut self, group: RaftGroupId, state: &GroupState) {

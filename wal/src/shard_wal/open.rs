@@ -84,6 +84,7 @@ impl ShardWal {
             sealed_writes: VecDeque::new(),
             sealed_bytes: 0,
             in_flight: None,
+            in_flight_bytes: 0,
             is_retrying: false,
             is_urgent: Cell::new(false),
             last_durable_write: first_write.turn,
@@ -170,6 +171,7 @@ fn opening_write(
         frames: vec![Frame { info, payload }],
         body_len,
         placed: Vec::new(),
+        deferred: Vec::new(),
     }
 }
 

@@ -71,6 +71,8 @@ pub struct WalWrite {
     pub placed: Vec<DirectWrite>,
     /// Whether it holds only batches that are in the write cache.
     pub is_cached: bool,
+    /// Earlier writes that are durable only in the shared WAL. `position` and `padded_len` include them.
+    pub(crate) deferred: Vec<WalWrite>,
 }
 
 impl WalWrite {
@@ -80,12 +82,17 @@ impl WalWrite {
     /// # Panics
     /// If `buf` is shorter than `padded_len`.
     pub async fn encode_into(&self, buf: &mut [u8], pause: &impl AsyncFn()) {
-        assert_eq!(
-            self.padded_len,
-            padded_write_len(self.body_len),
-            "the length was planned for these frames"
-        );
-        let buf = &mut buf[..self.padded_len];
+        let mut rest = &mut buf[..self.padded_len];
+        for write in self.deferred.iter().chain([self]) {
+            let own;
+            (own, rest) = rest.split_at_mut(padded_write_len(write.body_len));
+            write.encode_own_frames(own, pause).await;
+        }
+        assert!(rest.is_empty(), "the length was planned for these frames");
+    }
+
+    /// Fills `buf` with the header, the frames and the padding of this write alone.
+    async fn encode_own_frames(&self, buf: &mut [u8], pause: &impl AsyncFn()) {
         let seed = self.identity.seed(self.sequence);
         let mut frames_crc = seed;
         let mut at = WAL_WRITE_HEADER_BYTES;
@@ -119,10 +126,14 @@ impl WalWrite {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut buf = vec![0; self.padded_len];
-        let encoded =
-            pin!(self.encode_into(&mut buf, &async || {})).poll(&mut Context::from_waker(Waker::noop()));
-        assert!(encoded.is_ready(), "encoding awaits only the pauses");
+        self.encode_at_once(&mut buf);
         buf
+    }
+
+    /// Like [`Self::encode_into`], without pauses.
+    pub(crate) fn encode_at_once(&self, buf: &mut [u8]) {
+        let encoded = pin!(self.encode_into(buf, &async || {})).poll(&mut Context::from_waker(Waker::noop()));
+        assert!(encoded.is_ready(), "encoding awaits only the pauses");
     }
 
     /// Returns the total number of bytes written, including direct writes, in whole blocks.

@@ -104,15 +104,21 @@ impl WriteCache {
         }
     }
 
-    /// Records that WAL write `write_number` contains an entry of the group, and queues the entry if it can be
-    /// cached.
-    pub(crate) fn on_entry(&mut self, group: RaftGroupId, entry: &LogEntry, write_number: WalWriteNumber) {
+    /// Records that WAL write `write_number` contains an entry of the group, and queues the entry if it can and
+    /// should be cached.
+    pub(crate) fn on_entry(
+        &mut self,
+        group: RaftGroupId,
+        entry: &LogEntry,
+        write_number: WalWriteNumber,
+        is_worth_caching: bool,
+    ) {
         let Some(cached_group) = self.groups.get_mut(&group) else { return };
         let last = cached_group.last_entry.replace((entry.index, entry.term));
         let is_contiguous =
             last.is_some_and(|(index, term)| index.next() == entry.index && term == entry.term);
         let fits = self.file.as_ref().is_some_and(|file| file::record_len(entry) <= file.ring_len() / 2);
-        if !is_contiguous || !fits || entry.kind != EntryKind::Batch {
+        if !is_contiguous || !fits || !is_worth_caching || entry.kind != EntryKind::Batch {
             cached_group.last_uncached_write = write_number;
             return;
         }

@@ -125,6 +125,10 @@ pub struct ShardMetrics {
     pub cache_losses: Counter,
     /// Bytes that fetches served from read-ahead.
     pub read_ahead_bytes: Counter,
+    /// Memory of the node's read cache, as of the last shard report. Shard 0 only.
+    pub read_cache_bytes: Counter,
+    /// Bytes that consumers' reads got from the node's read cache, as of the last shard report. Shard 0 only.
+    pub read_cache_hit_bytes: Counter,
     /// Segments created by reusing a file from the segment pool.
     pub segments_reused: Counter,
     /// Segments found corrupt while the node was running.
@@ -141,6 +145,12 @@ pub struct ShardMetrics {
     pub wal_sync: Latency,
     /// Bytes written to the WAL.
     pub wal_bytes: Counter,
+    /// Number of the shard's WAL writes that the shared WAL has made durable.
+    pub shared_wal_writes: Counter,
+    /// Number of writes and syncs of the node's shared WAL. Shard 0 only.
+    pub shared_wal_syncs: Counter,
+    /// Bytes written to the node's shared WAL. Shard 0 only.
+    pub shared_wal_bytes: Counter,
     /// Record bytes written to partition files by write-behind.
     pub file_bytes: Counter,
     /// Long response delays, by cause.
@@ -156,6 +166,10 @@ pub struct ShardMetrics {
     /// Time that the node's background work has waited for the I/O scheduler, as of the last shard report.
     /// Shard 0 only.
     pub background_wait_us: Counter,
+    /// The window of the I/O scheduler, as of the last shard report. Shard 0 only.
+    pub background_window_bytes: Counter,
+    /// Number of pauses in which a connection's requests have accumulated.
+    pub coalescing_pauses: Counter,
     /// Number of times the shard was woken by its safety timer (the periodic timer that guards against lost
     /// wake-ups), as of the last shard report.
     pub safety_wakes: Counter,
@@ -202,6 +216,8 @@ impl Default for ShardMetrics {
             early_acks: Counter::default(),
             cache_losses: Counter::default(),
             read_ahead_bytes: Counter::default(),
+            read_cache_bytes: Counter::default(),
+            read_cache_hit_bytes: Counter::default(),
             segments_reused: Counter::default(),
             corrupt_segments: Counter::default(),
             repaired_segments: Counter::default(),
@@ -210,6 +226,9 @@ impl Default for ShardMetrics {
             scrub_completed_s: Counter::default(),
             wal_sync: Latency::default(),
             wal_bytes: Counter::default(),
+            shared_wal_writes: Counter::default(),
+            shared_wal_syncs: Counter::default(),
+            shared_wal_bytes: Counter::default(),
             file_bytes: Counter::default(),
             pauses: Pauses::default(),
             busy_us: Counter::default(),
@@ -217,6 +236,8 @@ impl Default for ShardMetrics {
             load_permille: Counter::default(),
             wal_writes_spaced: Counter::default(),
             background_wait_us: Counter::default(),
+            background_window_bytes: Counter::default(),
+            coalescing_pauses: Counter::default(),
             safety_wakes: Counter::default(),
             safety_late_us: Counter::default(),
             leadership_changes: Counter::default(),

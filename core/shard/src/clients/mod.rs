@@ -32,6 +32,8 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use self::commit_waits::CommitWaits;
 #[doc(hidden)]
+pub use self::fetch::Handover;
+#[doc(hidden)]
 pub use self::fetch::{Demand, Grant, grant, take_excess};
 use self::fetch::{FetchTraffic, PendingFetch, ReadAheads};
 pub use self::fetch::{FetchWatch, trim};

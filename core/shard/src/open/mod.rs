@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use chronik_core_config::io::IoConfig;
 use chronik_core_config::topic::TopicConfig;
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::names::CLUSTER_METADATA;
@@ -246,6 +247,7 @@ impl Shard {
             outputs: super::Outputs::default(),
         };
         Self {
+            io_config: IoConfig::resolve(&context.snapshot.layers),
             context,
             clients: ClientRequests::default(),
             replication: Replication::new(params.budgets.clone(), newest_group),

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::LogEntry;
 use chronik_wal::partition::{FileDone, FileJob, FilesError, ProducerSnapshot, RollPolicy};
 use chronik_wal::types::{RaftGroupId, RaftIndex};
@@ -32,7 +33,7 @@ const FILE_JOBS_MAX: usize = 16;
 /// partitions are synced.
 const SYNCS_MAX: usize = FILE_JOBS_MAX / 2;
 
-/// Average time between two writes that are due only because of their age. With thousands of slow partitions,
+/// Average time between two writes of a node that are due only because of their age. With thousands of slow partitions,
 /// each is then written less often, and their files are created gradually.
 const AGED_WRITE_INTERVAL_MS: u64 = 8;
 
@@ -192,9 +193,9 @@ impl Storage {
             {
                 self.write_behind.urgent.insert(group);
                 let (now_ms, next_ms) = (context.now.mono_ms, &mut self.write_behind.next_aged_write_ms);
-                *next_ms = (*next_ms)
-                    .clamp(now_ms.saturating_sub(AGED_BURST_MAX * AGED_WRITE_INTERVAL_MS), now_ms)
-                    + AGED_WRITE_INTERVAL_MS;
+                let interval_ms = AGED_WRITE_INTERVAL_MS * u64::from(context.shard_count);
+                *next_ms = (*next_ms).clamp(now_ms.saturating_sub(AGED_BURST_MAX * interval_ms), now_ms)
+                    + interval_ms;
             }
         }
     }
@@ -247,6 +248,9 @@ impl Storage {
         let read_at_ms = partition.files_read_at_ms;
         let was_recently_read = read_at_ms.is_some_and(|at_ms| at_ms + RECENT_READ_MS > context.now.mono_ms);
         partition.files.set_bypasses_page_cache(!was_recently_read);
+        // A follower has readers only if consumers fetch from their own rack.
+        let is_leader = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
+        partition.files.set_uses_read_cache(is_leader || was_recently_read);
         partition.files.set_direct_writes(context.wal.pending_direct_batches(group));
         let job = partition.files.append(&entries, policy, context.now.wall_ms, &mut snapshot);
         if partition.files.is_rolling_segment() {

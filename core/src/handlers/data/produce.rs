@@ -51,6 +51,9 @@ const FRAME_SLACK_BYTES: usize = 128;
 /// Size from which copying a batch would delay the shard by about a millisecond.
 const LARGE_BATCH_BYTES: usize = 4 << 20;
 
+/// Waking this many shards costs more than the rest of a small request, so the client's next requests are dispatched together.
+const COALESCED_SHARDS_MIN: usize = 4;
+
 /// The position of an item's result in the response.
 #[derive(Clone, Copy)]
 struct ResponseSlot {
@@ -164,6 +167,10 @@ pub fn start(
     };
     let slices = pending.split_by_shard(request, &mut authorizer);
     connection.record_owners(&context.router, slices.iter().map(|(shard, _)| *shard));
+    if slices.len() >= COALESCED_SHARDS_MIN {
+        connection.coalescing_ms =
+            context.own_shard.upgrade().map_or(0, |shard| shard.borrow().io_config().coalescing_ms);
+    }
     pending.pending_replies = slices.len();
     if pending.pending_replies == 0 {
         return pending.respond();

@@ -104,7 +104,9 @@ impl World {
 
     fn is_on_any_disk(&self, header: &[u8]) -> bool {
         let is_segment_or_wal = |path: &&PathBuf| {
-            is_segment(path) || path.extension().is_some_and(|extension| extension == "wal")
+            is_segment(path)
+                || path.extension().is_some_and(|extension| extension == "wal")
+                || path.ends_with("wal/shared")
         };
         self.nodes.iter().any(|node| {
             node.disk

@@ -1,7 +1,7 @@
 //! A consumer at the end of every partition of one shard, which skips unchanged partitions as a connection does.
 //!
 //! After every shard step, each outcome that it would take from a summary is compared with a full scan, and it
-//! must have been woken if a partition was marked. It draws no random numbers.
+//! must have been woken if a partition was marked. So are the batches that marks hand to it. It draws no random numbers.
 
 use std::collections::BTreeMap;
 
@@ -32,11 +32,15 @@ pub(crate) struct IdleConsumer {
     in_flight_items: Vec<FetchItem>,
     is_waiting: bool,
     next_fetch_ms: u64,
+    /// The number of outcomes that it has taken from marks.
+    pub(crate) handover_count: u64,
 }
 
 impl IdleConsumer {
-    pub(crate) fn new(has_rack: bool) -> Self {
-        Self { has_rack, ..Self::default() }
+    pub(crate) fn new(has_rack: bool, wants_batches: bool) -> Self {
+        let watch = FetchWatch::default();
+        watch.set_wants_batches(wants_batches);
+        Self { watch, has_rack, ..Self::default() }
     }
 
     /// Reads the partitions that have no summary, and waits for marks.
@@ -83,17 +87,33 @@ impl IdleConsumer {
                 _ => self.in_flight_items.clear(),
             }
         }
+        let compared_fields = |outcome: &FetchOutcome| {
+            (outcome.error, outcome.high_watermark, outcome.last_stable_offset, outcome.log_start_offset)
+        };
+        let mut handed_over = Vec::new();
         for tag in self.watch.take_changed() {
             assert!(!self.is_waiting, "Raft group {tag} was marked, but the waiting fetch was not woken");
-            self.idle_partitions.remove(&RaftGroupId(tag));
+            let Some((item, _)) = self.idle_partitions.remove(&RaftGroupId(tag)) else { continue };
+            let item = FetchItem { max_bytes: u32::MAX, ..item };
+            if let Some((outcome, _)) = self.watch.take_handed_over(&item) {
+                handed_over.push((item, outcome));
+            }
+        }
+        self.watch.drop_unread();
+        for (item, outcome) in handed_over {
+            let read = self.read(shard, &item).filter(|_| !shard.driver().has_work());
+            let is_same = |read: Source| matches!(read, Source::Memory(read) if compared_fields(&read) == compared_fields(&outcome) && read.records == outcome.records && read.aborted.is_empty());
+            assert!(
+                read.is_none_or(is_same),
+                "a read would not return the batches that were handed over: {item:?}"
+            );
+            self.cache_empty_outcome(item, &outcome);
+            self.handover_count += 1;
         }
         // Raft reports a change of leadership only when it has visited the Raft group.
         if shard.driver().has_work() {
             return 0;
         }
-        let compared_fields = |outcome: &FetchOutcome| {
-            (outcome.error, outcome.high_watermark, outcome.last_stable_offset, outcome.log_start_offset)
-        };
         for (item, cached_outcome) in self.idle_partitions.values() {
             let scanned = self.scan(shard, item).as_ref().map(compared_fields);
             assert_eq!(
@@ -107,19 +127,24 @@ impl IdleConsumer {
     }
 
     fn cache_empty_outcomes(&mut self, outcomes: &[FetchOutcome]) {
-        for (item, outcome) in self.in_flight_items.drain(..).zip(outcomes) {
+        for (item, outcome) in std::mem::take(&mut self.in_flight_items).into_iter().zip(outcomes) {
             self.watch.end_read(item, outcome);
-            let next = FetchItem { offset: outcome.last_stable_offset, ..item };
-            self.idle_partitions.extend(
-                self.watch
-                    .cached_empty_outcome(&next, ISOLATION, item.group.0)
-                    .map(|idle| (item.group, (next, idle))),
-            );
+            self.cache_empty_outcome(item, outcome);
         }
+    }
+
+    fn cache_empty_outcome(&mut self, item: FetchItem, outcome: &FetchOutcome) {
+        let next = FetchItem { offset: outcome.last_stable_offset, ..item };
+        let idle = self.watch.cached_empty_outcome(&next, ISOLATION, item.group.0);
+        self.idle_partitions.extend(idle.map(|idle| (item.group, (next, idle))));
     }
 
     /// Reads a partition. Returns `None` if it has records for the item, or cannot respond at once.
     fn scan(&self, shard: &Shard, item: &FetchItem) -> Option<FetchOutcome> {
+        if let Source::Done(outcome) = self.read(shard, item)? { Some(outcome) } else { None }
+    }
+
+    fn read(&self, shard: &Shard, item: &FetchItem) -> Option<Source> {
         let (partition, driver) = (shard.partitions().get(&item.group)?, shard.driver());
         let leadership = driver.leadership(item.group)?;
         let log = LeaderLog {
@@ -127,13 +152,15 @@ impl IdleConsumer {
             tail: driver.tail(item.group)?,
             end: driver.log_end_offset(item.group)?,
         };
-        let read_params = ReadParams { isolation: ISOLATION, max_bytes: 1, at_least_one: true };
-        let source = match leadership {
-            _ if partition.has_uncommitted_acks() => return None,
-            Leadership::Leader { .. } => partition.read(item, &read_params, &log),
-            Leadership::Follower { .. } if self.has_rack => partition.read_follower(item, &read_params, &log),
-            _ => return None,
-        };
-        if let Source::Done(outcome) = source { Some(outcome) } else { None }
+        let read_params =
+            ReadParams { isolation: ISOLATION, max_bytes: item.max_bytes as usize, at_least_one: true };
+        match leadership {
+            _ if partition.has_uncommitted_acks() => None,
+            Leadership::Leader { .. } => Some(partition.read(item, &read_params, &log)),
+            Leadership::Follower { .. } if self.has_rack => {
+                Some(partition.read_follower(item, &read_params, &log))
+            }
+            _ => None,
+        }
     }
 }

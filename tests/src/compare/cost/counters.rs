@@ -15,12 +15,12 @@ pub(super) struct Counter {
 /// The values of [`COUNTERS`], summed over the nodes.
 pub(super) type Counters = [f64; COUNTERS.len()];
 
-/// The last one is a peak since startup. The others count what a load has added.
-pub(super) const COUNTERS: [Counter; 10] = [
+/// The first [`ADDED_COUNT`] count what a load has added. Then come a peak since startup, and what a load may fill in.
+pub(super) const COUNTERS: [Counter; 12] = [
     Counter { title: "records received, MB", read: |node| node.metric(BYTES_IN) / 1e6 },
     Counter { title: "records sent, MB", read: |node| node.metric(BYTES_OUT) / 1e6 },
     Counter { title: "CPU time, s", read: |node| cpu_seconds(node.process.id()) },
-    Counter { title: "synced WAL writes", read: |node| node.metric("chronik_wal_write_seconds_count") },
+    Counter { title: "synced WAL writes", read: wal_syncs },
     Counter { title: "written to disk, MB", read: |node| field(node, "io", "write_bytes:", 0) / 1e6 },
     Counter { title: "read from disk, MB", read: |node| field(node, "io", "read_bytes:", 0) / 1e6 },
     Counter { title: "thread wake-ups", read: wake_ups },
@@ -31,19 +31,40 @@ pub(super) const COUNTERS: [Counter; 10] = [
         title: "peak memory, MiB",
         read: |node| status_kib(node.process.id(), "VmHWM:") as f64 / 1024.0,
     },
+    Counter { title: "end-to-end p50, ms", read: |_| 0.0 },
+    Counter { title: "end-to-end p99, ms", read: |_| 0.0 },
 ];
+
+const ADDED_COUNT: usize = 9;
 
 pub(super) const BYTES_IN: &str = "chronik_record_bytes_in_total";
 pub(super) const BYTES_OUT: &str = "chronik_record_bytes_out_total";
 
 /// Returns what the nodes spend while `load` runs.
 pub(super) fn cost_of(nodes: &Nodes, load: impl FnOnce()) -> Counters {
-    let read = || COUNTERS.map(|counter| nodes.iter().map(counter.read).sum::<f64>());
-    let before = read();
+    let before = read(nodes);
     load();
-    let mut after = read();
-    after.iter_mut().zip(before).take(COUNTERS.len() - 1).for_each(|(after, before)| *after -= before);
+    cost_between([before, read(nodes)], [0.0; 2])
+}
+
+pub(super) fn read(nodes: &Nodes) -> Counters {
+    COUNTERS.map(|counter| nodes.iter().map(counter.read).sum::<f64>())
+}
+
+/// Returns the cost between two readings, with the median and the p99 of the load's latency.
+pub(super) fn cost_between([before, mut after]: [Counters; 2], latencies_ms: [f64; 2]) -> Counters {
+    after.iter_mut().zip(before).take(ADDED_COUNT).for_each(|(after, before)| *after -= before);
+    after[ADDED_COUNT + 1..].copy_from_slice(&latencies_ms);
     after
+}
+
+fn wal_syncs(node: &Node) -> f64 {
+    let [writes, shared_writes, shared_syncs] = node.metrics([
+        "chronik_wal_write_seconds_count",
+        "chronik_shared_wal_writes_total",
+        "chronik_shared_wal_syncs_total",
+    ]);
+    writes - shared_writes + shared_syncs
 }
 
 /// Returns a number that follows `label` in one of a node's files in `/proc`.

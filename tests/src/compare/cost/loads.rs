@@ -3,9 +3,11 @@
 use std::time::{Duration, Instant};
 
 use super::CostPlan;
-use super::counters::{BYTES_IN, BYTES_OUT, Counters, cost_of};
+use super::counters::{BYTES_IN, BYTES_OUT, Counters, cost_between, cost_of, read};
 use super::nodes::{MEMORY_BYTES, Nodes, TIMEOUT};
 use crate::cluster::view::View;
+use crate::compare::fixed_rate::clients::Clients;
+use crate::compare::one::number_at;
 use crate::process::eventually;
 use crate::topics::{alter, try_create_replicated};
 
@@ -21,7 +23,8 @@ const fn load(name: &'static str, title: &'static str, run: fn(&Nodes, &CostPlan
     Load { name, title, uses_tls: false, run }
 }
 
-pub(super) const LOADS: [Load; 8] = [
+pub(super) const LOADS: [Load; 9] = [
+    load(JAVA, "Java producer and consumer, 10,000 keyed records of 1 KiB per second", java_clients),
     load("small", "10,000 keyed records of 256 B per second", |nodes, plan| at_tail(nodes, plan, 0)),
     load("tail-1", "small records, and 1 group at the tail", |nodes, plan| at_tail(nodes, plan, 1)),
     load("tail-10", "small records, and 10 groups at the tail", |nodes, plan| at_tail(nodes, plan, 10)),
@@ -33,6 +36,12 @@ pub(super) const LOADS: [Load; 8] = [
     load("backlog", "the second consumer of a backlog", |nodes, plan| catch_up(nodes, plan.backlog_bytes, 1)),
     load("compaction", "compaction of a partition that has each key twice", compaction),
 ];
+
+/// The load that needs the Java toolchain.
+pub(super) const JAVA: &str = "java";
+
+/// After this many bytes, a shard's WAL and its cache of recent records have their final size.
+const WARM_UP_SHARD_BYTES: u64 = 320 << 20;
 
 const PARTITIONS: i32 = 96;
 const SMALL: &str = "-t t --client native -c 2000 -s 256 --key-pattern random --linger-ms 2 -w 0s";
@@ -68,6 +77,29 @@ fn at_tail(nodes: &Nodes, plan: &CostPlan, groups: u32) -> Counters {
     };
     produce_and_deliver("-n 1000");
     cost_of(nodes, || produce_and_deliver(&at_rate(plan, 10_000)))
+}
+
+/// Measures nodes that have been running for a while, as the comparisons with Kafka do.
+fn java_clients(nodes: &Nodes, plan: &CostPlan) -> Counters {
+    let small = "4194304";
+    create_topic(
+        nodes,
+        100,
+        &[("retention.bytes", small), ("segment.bytes", small), ("file.delete.delay.ms", "0")],
+    );
+    let count = WARM_UP_SHARD_BYTES.min(plan.backlog_bytes) * u64::from(nodes.shard_count) / 1_024;
+    nodes.bench(&format!("-t t --client native -c 4000 -s 1024 --batch-size 16384 -w 0s -n {count} -d 1h"));
+    alter(&mut nodes.connect(), "t", &[("retention.bytes", "-1"), ("segment.bytes", "1073741824")]);
+    let settings = format!(
+        "topic=t rate=10000 producers=1 warmup=2 seconds={} bootstrap={}",
+        plan.load_duration.as_secs(),
+        nodes.address()
+    );
+    let (settings, mut clients) = (Vec::from_iter(settings.split(' ').map(str::to_owned)), Clients::start());
+    // The first run lets the clients compile their code.
+    clients.run_sampled(&settings, || ());
+    let (readings, report) = clients.run_sampled(&settings, || read(nodes));
+    cost_between(readings, ["/delivered/0", "/delivered/1"].map(|pointer| number_at(&report, pointer)))
 }
 
 fn large_batches(nodes: &Nodes, plan: &CostPlan) -> Counters {

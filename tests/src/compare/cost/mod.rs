@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use self::counters::{COUNTERS, Counters};
-use self::loads::{LOADS, Load};
+use self::loads::{JAVA, LOADS, Load};
 use self::nodes::Nodes;
 use super::table::{format_number, median};
 use crate::broker::{bench_binary, server_binary};
+use crate::toolchain;
 
 /// The settings of a measurement of cost.
 #[derive(Debug, Clone)]
@@ -58,6 +59,9 @@ pub fn execute(plan: &CostPlan, mut log_progress: impl FnMut(&str)) -> String {
         "---|".repeat(columns.len())
     );
     for load in LOADS.iter().filter(|load| plan.only_load.as_ref().is_none_or(|only| only == load.name)) {
+        if load.name == JAVA {
+            let _installed = toolchain::java_classes();
+        }
         let mut runs = vec![Vec::new(); columns.len()];
         for round in 1..=plan.rounds {
             for (((label, server), shards), runs) in columns.iter().zip(&mut runs) {

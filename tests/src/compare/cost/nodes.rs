@@ -32,13 +32,21 @@ pub(super) struct Node {
 impl Node {
     /// Returns the sum of the series that begin with `prefix`.
     pub(super) fn metric(&self, prefix: &str) -> f64 {
-        http::metric(&format!("{}:9644", self.host), prefix)
+        self.metrics([prefix])[0]
+    }
+
+    /// Returns several such sums from one request. A series that the node's build lacks counts as 0.
+    pub(super) fn metrics<const N: usize>(&self, prefixes: [&str; N]) -> [f64; N] {
+        let (_, text) =
+            http::get(&format!("{}:9644", self.host), "/metrics").expect("the node serves its metrics");
+        prefixes.map(|prefix| http::series(&text, prefix).iter().sum())
     }
 }
 
 /// The nodes of one cluster.
 pub(super) struct Nodes {
     nodes: Vec<Node>,
+    pub(super) shard_count: u16,
     uses_tls: bool,
     directory: TempDir,
 }
@@ -92,7 +100,7 @@ impl Nodes {
                     .is_ok_and(|(status, _)| status == 200)
             });
         }
-        Self { nodes, uses_tls, directory }
+        Self { nodes, shard_count: shards, uses_tls, directory }
     }
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Node> {
@@ -157,7 +165,7 @@ fn node_flags(id: usize, count: usize, shards: u16, uses_tls: bool) -> String {
     let mut flags = format!(
         "start --node-id {id} --data-dir data-{id} --shards {shards} --memory {}MiB --election-timeout-ms 3000 \
          --kafka {host}:9092 --admin {host}:9644 --kafka-config log.cleaner.backoff.ms=200 \
-         --kafka-config group.initial.rebalance.delay.ms=0",
+         --kafka-config log.retention.check.interval.ms=1000 --kafka-config group.initial.rebalance.delay.ms=0",
         MEMORY_BYTES >> 20
     );
     if count > 1 {

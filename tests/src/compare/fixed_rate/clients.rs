@@ -24,7 +24,7 @@ const JVM_OPTIONS: [&str; 8] = [
 ];
 
 /// The running JVM.
-pub(super) struct Clients {
+pub(crate) struct Clients {
     process: Process,
     output: Lines<BufReader<ChildStdout>>,
 }
@@ -39,7 +39,7 @@ pub(super) struct Measurement {
 }
 
 impl Clients {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let mut command = Command::new("java");
         command.args(JVM_OPTIONS).args(["-cp", &toolchain::java_classes(), "FixedRate"]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -48,21 +48,33 @@ impl Clients {
         Self { process, output }
     }
 
-    /// Runs the clients once. Each setting has the form `name=value`.
+    /// Runs the clients once against a side.
     pub(super) fn run(&mut self, side: &mut Side, settings: &[String]) -> Measurement {
-        let line = [settings, &side.java_settings()].concat().join("\t");
-        let input = self.process.child().stdin.as_mut().expect("the input is piped");
-        writeln!(input, "{line}").expect("the Java clients are running");
-        let [before, after] = ["begin", "end"].map(|word| {
-            self.line_starting_with(word);
-            (side.cpu_seconds(), cpu_seconds(self.process.id()), CpuTimes::now())
-        });
+        let (settings, client) = ([settings, &side.java_settings()].concat(), self.process.id());
+        let ([before, after], report) =
+            self.run_sampled(&settings, || (side.cpu_seconds(), cpu_seconds(client), CpuTimes::now()));
         Measurement {
-            report: serde_json::from_str(&self.line_starting_with("{")).expect("the result is JSON"),
+            report,
             broker_cpu_seconds: after.0 - before.0,
             client_cpu_seconds: after.1 - before.1,
             machine_cpu: after.2.since(before.2),
         }
+    }
+
+    /// Runs the clients once. Each setting has the form `name=value`. Returns the samples from the beginning and the end of the
+    /// measured part, and the JSON line of `FixedRate.java`.
+    pub(crate) fn run_sampled<T>(
+        &mut self,
+        settings: &[String],
+        mut sample: impl FnMut() -> T,
+    ) -> ([T; 2], Value) {
+        let input = self.process.child().stdin.as_mut().expect("the input is piped");
+        writeln!(input, "{}", settings.join("\t")).expect("the Java clients are running");
+        let samples = ["begin", "end"].map(|word| {
+            self.line_starting_with(word);
+            sample()
+        });
+        (samples, serde_json::from_str(&self.line_starting_with("{")).expect("the result is JSON"))
     }
 
     fn line_starting_with(&mut self, start: &str) -> String {

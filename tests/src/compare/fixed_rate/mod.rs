@@ -3,7 +3,7 @@
 //!
 //! A scenario keeps its topic for all rounds, so the first round includes the creation of the partition files.
 
-mod clients;
+pub(super) mod clients;
 mod search;
 
 use self::clients::{Clients, Measurement};

@@ -173,6 +173,39 @@ fn check_large_reads(mut rig: Rig) -> Rig {
 }
 
 #[test]
+fn reads_return_the_same_bytes_whatever_part_the_read_cache_has() {
+    for cache_mib in [1, 3, 8, 64] {
+        let mut rig = Rig::new(SimDisk::new(1));
+        rig.store.cache.read_cache().set_bytes_max(cache_mib << 20);
+        rig.log.set_uses_read_cache(true);
+        let rig = check_large_reads(rig);
+        assert!(cache_mib < 8 || rig.store.cache.read_cache().hit_bytes() > 0, "{cache_mib} MiB");
+    }
+}
+
+#[test]
+fn a_read_at_any_offset_uses_the_read_cache_exactly_for_the_appends_that_bypassed_the_page_cache() {
+    let (mut rig, mut generator, mut batches) =
+        (Rig::new(SimDisk::new(1)), EntryGenerator::new(), Vec::new());
+    rig.policy.segment_bytes = 6 << 20;
+    rig.store.cache.read_cache().set_bytes_max(64 << 20);
+    rig.log.set_uses_read_cache(true);
+    rig.log.set_bypasses_page_cache(true);
+    for count in [3, 500, 500, 1, 2, 500, 4] {
+        let entries = Vec::from_iter((0..count).map(|_| generator.batch(1, 700)));
+        rig.append(&entries);
+        batches.extend(entries.into_iter().map(|entry| (entry, count == 500)));
+    }
+    for (entry, is_cached) in batches {
+        let before = rig.store.cache.read_cache().hit_bytes();
+        let read = rig.try_read(entry.base_offset.0, 1 << 20, true).unwrap().unwrap();
+        assert!(read.data.starts_with(&entry.data), "at {}", entry.base_offset);
+        let hit_bytes = rig.store.cache.read_cache().hit_bytes() - before;
+        assert_eq!(hit_bytes, if is_cached { read.data.len() as u64 } else { 0 }, "at {}", entry.base_offset);
+    }
+}
+
+#[test]
 fn large_uncached_reads_bypass_the_page_cache_twice() {
     let rig = check_large_reads(Rig::new(SimDisk::new(1)));
     let buffers_in_use = |rig: &Rig| rig.store.cache.buffers.in_use();
@@ -393,4 +426,30 @@ pub(super) fn temp_dir_store() -> (FileStore, tempfile::TempDir) {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = guard.path().join("data");
     (FileStore { data_dir, cache: Arc::new(FileCache::new(64)) }, guard)
+}
+
+#[test]
+fn a_batch_that_was_verified_is_verified_again_after_its_file_has_changed() {
+    use std::os::unix::fs::FileExt;
+    let (store, _guard) = temp_dir_store();
+    let mut rig = Rig::with_store(Arc::new(crate::disk::OsDisk), store);
+    rig.policy.segment_bytes = 1 << 20;
+    rig.append(&[EntryGenerator::new().batch(1, 300_000)]);
+    let file = std::fs::File::options()
+        .write(true)
+        .open(rig.log.segments[0].files.path(names::SegmentFileKind::Log))
+        .unwrap();
+    let written_at = std::time::UNIX_EPOCH;
+    file.set_modified(written_at).unwrap();
+    let is_readable = || {
+        let job = rig.log.read_for_consumer(KafkaOffset(0), NO_LIMIT, 1 << 20, true).unwrap();
+        matches!(job.run(&*rig.disk), FileDone::Read(Ok(_)))
+    };
+    assert!(is_readable());
+    file.write_all_at(b"other", 200_000).unwrap();
+    file.set_modified(written_at).unwrap();
+    assert!(is_readable(), "the second read of an unchanged file computes no checksum");
+    assert!(rig.try_read(0, 1 << 20, true).unwrap().is_err(), "a read for an upload always does");
+    file.write_all_at(b"other", 200_000).unwrap();
+    assert!(!is_readable());
 }

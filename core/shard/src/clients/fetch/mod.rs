@@ -5,9 +5,11 @@
 //! so no wake-up is lost. Records below the tail are read by a helper thread, and the fetch is evaluated when
 //! its last read completes. Batches that compaction has emptied are skipped (`skipping.rs`). A backlog is
 //! read ahead (`read_ahead.rs`). Tiered records come from a cache, and a fetch waits for them as it does for new
-//! records (`remote.rs`). Partitions that have not changed are not read at all (`watch.rs`, `waking.rs`). Shards share
+//! records (`remote.rs`). Partitions that have not changed are not read at all (`watch.rs`, `waking.rs`), nor are those whose new
+//! batches a consumer was handed (`appended.rs`). Shards share
 //! the size limit of a response (`deferral.rs`, `grants.rs`).
 
+mod appended;
 mod available_bytes;
 mod deferral;
 mod grants;
@@ -33,7 +35,7 @@ pub(super) use self::read_ahead::ReadAheads;
 use self::remote::read_remote;
 use self::skipping::{MARKER_BYTES, gap_batch, needs_gap_marker, remove_empty_batches, skip_to};
 pub(super) use self::traffic::FetchTraffic;
-pub use self::watch::FetchWatch;
+pub use self::watch::{FetchWatch, Handover};
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Call, FetchItem, FetchOutcome, FetchSlice, LeaderHint, Reply, Request};

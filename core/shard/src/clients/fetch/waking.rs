@@ -7,6 +7,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::RaftGroupId;
 
+use super::appended::appended;
 use crate::Event;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
@@ -20,7 +21,7 @@ impl ClientRequests {
         let mut woken = Vec::new();
         for item in &slice.items {
             let Some(partition) = context.partitions.get_mut(&item.group) else { continue };
-            partition.watchers.register(notifications);
+            partition.watchers.register_at(notifications, partition.high_watermark);
             // The next fetch must wait for the commit of these batches (core/docs/safety.md, rule 33). Nor may it
             // rely on a leader whose loss could go unreported.
             if partition.has_uncommitted_acks() || context.driver.has_unreported_leadership(item.group) {
@@ -37,9 +38,15 @@ impl ClientRequests {
         let mut waiting: BTreeMap<u64, Vec<RaftGroupId>> = BTreeMap::new();
         let mut woken = Vec::new();
         for &group in groups {
+            let appended = appended(context, group);
             let Some(partition) = context.partitions.get_mut(&group) else { continue };
             partition.fetch_waiters.iter().for_each(|fetch| waiting.entry(*fetch).or_default().push(group));
-            if !is_planted(Bug::LeaderChangeNotMarked)
+            if let bytes @ 1.. = partition.watchers.take_delivered_bytes() {
+                partition.traffic_out.add(bytes as usize, context.now.mono_ms);
+            }
+            if let Some(appended) = appended {
+                partition.watchers.hand_over(group, appended, &mut woken);
+            } else if !is_planted(Bug::LeaderChangeNotMarked)
                 || matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }))
             {
                 partition.watchers.notify_all(group, &mut woken);

@@ -7,20 +7,25 @@
 //!   answers from the summary …                         the partition changes:
 //!   drops the summary, and reads again ◀── mark ────── marks and unregisters all its watchers
 //! ```
-//! A fetch waits for marks with a part that has no partitions, on the connection's own shard.
+//! A fetch waits for marks with a part that has no partitions, on the connection's own shard. A mark may carry the new
+//! batches (`appended.rs`). The summary then advances, and the fetch takes them from it.
 //!
 //! Invariants:
-//! - While a summary exists, the partition has its watcher or a mark is queued. Each registration causes at most
-//!   one mark, which bounds the queue.
+//! - While a summary exists, the partition has its watcher or a mark is queued. Each registration causes a limited
+//!   number of marks, which bounds the queue.
 //! - A partition is marked before any client can learn of its change, even from an early acknowledgement.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use chronik_net_codec::ErrorCode;
+use chronik_wal::batch::peek;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId, RaftGroupMap};
 
 use crate::message::{FetchItem, FetchOutcome, Isolation, SharedFetch};
-use crate::partition::watchers::ChangeNotifications;
+use crate::metrics::ShardMetrics;
+use crate::partition::read::check_epoch;
+use crate::partition::watchers::{Appended, ChangeNotifications};
 
 /// What a response reports about a partition without new records.
 #[derive(Debug)]
@@ -32,6 +37,55 @@ struct Summary {
     log_start_offset: KafkaOffset,
     /// The caller's name for the partition, once a fetch has relied on this summary.
     tag: Option<u64>,
+    /// The batches up to the high watermark that marks have just carried.
+    unread: Vec<Arc<Appended>>,
+}
+
+impl Summary {
+    /// Applies a mark. Returns false if the summary no longer holds.
+    fn try_advance(&mut self, appended: Arc<Appended>) -> bool {
+        // The read behind this summary may have seen these batches already.
+        if appended.end <= self.last_stable_offset {
+            return appended.log_start <= self.log_start_offset;
+        }
+        let is_next = appended.from == self.high_watermark
+            && appended.from == self.last_stable_offset
+            && check_epoch(self.item.current_epoch, appended.term).is_ok();
+        if is_next {
+            (self.high_watermark, self.last_stable_offset, self.log_start_offset) =
+                (appended.end, appended.end, appended.log_start);
+            self.unread.push(appended);
+        }
+        is_next
+    }
+
+    fn outcome(&self) -> FetchOutcome {
+        let Self { high_watermark, last_stable_offset, log_start_offset, .. } = *self;
+        FetchOutcome {
+            high_watermark,
+            last_stable_offset,
+            log_start_offset,
+            ..FetchOutcome::rejected(ErrorCode::None)
+        }
+    }
+}
+
+/// Records that a fetch has taken from marks, and must count itself once it delivers them. Internal.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Handover {
+    from: KafkaOffset,
+    delivered_bytes: Arc<AtomicU64>,
+}
+
+impl Handover {
+    /// Counts what the response has kept of the records.
+    pub fn count_delivered(&self, outcome: &FetchOutcome, metrics: &ShardMetrics) {
+        let Some(Ok(last)) = outcome.records.last().map(|batch| peek(batch)) else { return };
+        metrics.bytes_out.add(outcome.bytes() as u64);
+        metrics.records_out.add(last.next_offset().0.abs_diff(self.from.0));
+        self.delivered_bytes.fetch_add(outcome.bytes() as u64, Ordering::Relaxed);
+    }
 }
 
 #[derive(Debug)]
@@ -46,6 +100,8 @@ enum State {
 pub struct FetchWatch {
     notifications: Arc<ChangeNotifications>,
     partitions: RaftGroupMap<State>,
+    /// The partitions whose summaries may have unread batches.
+    with_unread: Vec<RaftGroupId>,
 }
 
 impl FetchWatch {
@@ -65,12 +121,51 @@ impl FetchWatch {
     /// fetch must begin with this.
     pub fn take_changed(&mut self) -> Vec<u64> {
         let mut tags = Vec::new();
-        while let Some(group) = self.notifications.take_changed() {
-            if let Some(State::Known(summary)) = self.partitions.insert(group, State::Unknown) {
-                tags.extend(summary.tag);
+        while let Some((group, appended)) = self.notifications.take_mark() {
+            let state = self.partitions.entry(group).or_insert(State::Unknown);
+            let State::Known(summary) = state else {
+                *state = State::Unknown;
+                continue;
+            };
+            tags.extend(summary.tag);
+            match appended.is_some_and(|appended| summary.try_advance(appended)) {
+                true => self.with_unread.push(group),
+                false => *state = State::Unknown,
             }
         }
         tags
+    }
+
+    /// Sets whether marks should carry batches. That suits only fetches which any record completes. Internal.
+    #[doc(hidden)]
+    pub fn set_wants_batches(&self, wants_batches: bool) {
+        self.notifications.set_wants_batches(wants_batches);
+    }
+
+    /// Returns the outcome of an item if the marks that were just taken have all its records. Internal.
+    #[doc(hidden)]
+    pub fn take_handed_over(&mut self, item: &FetchItem) -> Option<(FetchOutcome, Handover)> {
+        let Some(State::Known(summary)) = self.partitions.get_mut(&item.group) else { return None };
+        let first = summary.unread.first()?;
+        let is_complete = item.offset == first.from
+            && item.current_epoch == summary.item.current_epoch
+            && item.last_fetched_epoch == LeaderEpoch::UNKNOWN
+            && summary.unread.iter().map(|appended| appended.bytes).sum::<usize>() <= item.max_bytes as usize;
+        let handover = is_complete
+            .then(|| Handover { from: first.from, delivered_bytes: first.delivered_bytes.clone() })?;
+        let records = summary.unread.iter().flat_map(|appended| &appended.batches).cloned().collect();
+        summary.unread.clear();
+        Some((FetchOutcome { records, ..summary.outcome() }, handover))
+    }
+
+    /// Drops the batches that the fetch has not taken. Call this once it has visited the marked partitions. Internal.
+    #[doc(hidden)]
+    pub fn drop_unread(&mut self) {
+        for group in self.with_unread.drain(..) {
+            if let Some(State::Known(summary)) = self.partitions.get_mut(&group) {
+                summary.unread.clear();
+            }
+        }
     }
 
     /// Returns the outcome of an item if the summary shows that there is nothing to read.
@@ -81,7 +176,7 @@ impl FetchWatch {
         tag: u64,
     ) -> Option<FetchOutcome> {
         let Some(State::Known(summary)) = self.partitions.get_mut(&item.group) else { return None };
-        let Summary { item: accepted, high_watermark, last_stable_offset, log_start_offset, .. } = *summary;
+        let Summary { item: accepted, high_watermark, last_stable_offset, .. } = *summary;
         let end = match isolation {
             Isolation::ReadUncommitted => high_watermark,
             Isolation::ReadCommitted => last_stable_offset,
@@ -95,12 +190,7 @@ impl FetchWatch {
             return None;
         }
         summary.tag = Some(tag);
-        Some(FetchOutcome {
-            high_watermark,
-            last_stable_offset,
-            log_start_offset,
-            ..FetchOutcome::rejected(ErrorCode::None)
-        })
+        Some(summary.outcome())
     }
 
     /// Records that a partition is being read with the state from [`Self::new_shared_fetch`].
@@ -124,6 +214,7 @@ impl FetchWatch {
                 last_stable_offset,
                 log_start_offset,
                 tag: None,
+                unread: Vec::new(),
             });
         }
     }
@@ -176,6 +267,61 @@ mod tests {
             FetchItem { last_fetched_epoch: epoch, ..item(9) },
         ] {
             assert!(watch.cached_empty_outcome(&other, Isolation::ReadUncommitted, 0).is_none());
+        }
+    }
+
+    /// Returns a consumer at offset 9 that takes batches, and the watchers of its partition.
+    fn at_the_end() -> (FetchWatch, Watchers) {
+        let (mut watch, mut watchers) = (FetchWatch::default(), Watchers::default());
+        watch.set_wants_batches(true);
+        watch.begin_read(GROUP);
+        watchers.register_at(&watch.notifications, KafkaOffset(9));
+        watch.end_read(item(9), &FetchOutcome { last_stable_offset: KafkaOffset(9), ..outcome() });
+        assert!(watch.cached_empty_outcome(&item(9), Isolation::ReadCommitted, 5).is_some());
+        (watch, watchers)
+    }
+
+    fn hand_over(watchers: &mut Watchers, term: u64, bytes: usize) {
+        let (term, end) = (chronik_wal::types::Term(term), watchers.known_end().plus(1));
+        let appended =
+            watchers.appended(term, end, KafkaOffset(0), vec![vec![0; bytes].into()], Arc::default());
+        watchers.hand_over(GROUP, appended, &mut Vec::new());
+    }
+
+    #[test]
+    fn batches_are_taken_only_by_an_item_that_a_read_would_give_exactly_them() {
+        let wide = FetchItem { max_bytes: 20, ..item(9) };
+        for (taker, term, expected) in [
+            (wide, 2, Some((11, 20))),
+            (wide, 3, None),
+            (FetchItem { max_bytes: 19, ..wide }, 2, None),
+            (FetchItem { offset: KafkaOffset(8), ..wide }, 2, None),
+            (FetchItem { current_epoch: LeaderEpoch(1), ..wide }, 2, None),
+            (FetchItem { last_fetched_epoch: LeaderEpoch(1), ..wide }, 2, None),
+        ] {
+            let (mut watch, mut watchers) = at_the_end();
+            (0..2).for_each(|_| hand_over(&mut watchers, term, 10));
+            assert_eq!(watch.take_changed().first(), Some(&5));
+            let taken = watch
+                .take_handed_over(&taker)
+                .map(|(outcome, _)| (outcome.high_watermark.0, outcome.bytes()));
+            assert_eq!(taken, expected, "{taker:?}");
+            watch.drop_unread();
+            assert!(watch.take_handed_over(&wide).is_none());
+            assert!(
+                watch.cached_empty_outcome(&wide, Isolation::ReadUncommitted, 5).is_none(),
+                "offset 9 needs a read"
+            );
+        }
+    }
+
+    #[test]
+    fn a_consumer_that_stops_fetching_is_soon_unregistered() {
+        for (bytes, marks) in [(1, 65), (60_000, 5)] {
+            let (mut watch, mut watchers) = at_the_end();
+            (0..1_000).for_each(|_| hand_over(&mut watchers, 2, bytes));
+            assert_eq!((watch.take_changed().len(), watchers.is_empty()), (marks, true));
+            assert!(watch.take_handed_over(&FetchItem { max_bytes: u32::MAX, ..item(9) }).is_none());
         }
     }
 

@@ -118,7 +118,10 @@ pub fn start(
             is_within_quota && pending_fetch.outcomes.iter().any(|outcome| outcome.is_orphaned);
         let responder = Responder { context: &context, next_position, is_incremental };
         let mut response = match is_within_quota {
-            true => responder.respond(&mut pending_fetch, &snapshot, &listener),
+            true => {
+                pending_fetch.count_handovers(&context.metrics);
+                responder.respond(&mut pending_fetch, &snapshot, &listener)
+            }
             false => responder.throttled_response(&mut pending_fetch),
         };
         if !pending_fetch.is_rejected {

@@ -1,5 +1,6 @@
 //! Collects the outcomes of one fetch, on the connection's shard. Idle partitions are answered from their
-//! summaries. The others are read by their shards, as are those that change while the fetch waits.
+//! summaries, and so are those whose new batches came with their marks. The others are read by their shards, as are those that
+//! change while the fetch waits.
 //!
 //! The parts of a fetch share a count of the available bytes. As soon as one part replies, the others stop
 //! waiting, so a fetch from many shards waits no longer than a fetch from one.
@@ -23,8 +24,9 @@ use crate::handlers::context::{HandlerContext, resolve_key};
 use crate::handlers::data::fetch_session::{PartitionFetchParams, PartitionKey};
 use crate::handlers::gather::slice_for;
 use crate::metadata::snapshot::Snapshot;
+use crate::metrics::ShardMetrics;
 use crate::runtime::router::Router;
-use crate::shard::clients::{Demand, Grant, grant};
+use crate::shard::clients::{Demand, Grant, Handover, grant};
 use crate::shard::message::{Call, DeferredReads, FetchItem, FetchOutcome, FetchSlice, Reply, Request};
 
 /// A fetch that waits for many bytes gets a part for each change. Beyond this number of parts, it has all its
@@ -42,6 +44,8 @@ pub(super) struct Entry {
     /// `None` if the partition is unknown or not authorized.
     pub(super) item: Option<FetchItem>,
     is_idle: bool,
+    /// Set if the records came with marks. The partition's shard has then not counted them.
+    handover: Option<Handover>,
 }
 
 /// A request to one shard.
@@ -73,6 +77,8 @@ pub(super) struct PendingFetch {
     /// The limits of each part, without items.
     limits: FetchSlice,
     deadline_ms: u64,
+    /// Whether some records came with marks, so that the response is due.
+    has_handover: bool,
     /// Number of the fetch's partitions that no shard is reading.
     idle_count: usize,
     /// The slots that were added while waiting. The entries before theirs are sorted by slot.
@@ -107,6 +113,7 @@ impl PendingFetch {
             is_rejected: false,
             hides_empty_batches: false,
             deadline_ms: clock::monotonic_ms() + u64::from(wait_ms),
+            has_handover: false,
             idle_count: partition_count,
             slots_added_while_waiting: BTreeSet::new(),
             requested_bytes: 0,
@@ -128,7 +135,7 @@ impl PendingFetch {
         let PartitionFetchParams { offset, max_bytes, current_epoch, last_fetched_epoch } = params;
         let item =
             group.map(|group| FetchItem { group, offset, max_bytes, current_epoch, last_fetched_epoch });
-        self.entries.push(Entry { slot, key, item: item.ok(), is_idle: item.is_ok() });
+        self.entries.push(Entry { slot, key, item: item.ok(), is_idle: item.is_ok(), handover: None });
         let item = match item {
             Ok(item) => item,
             Err(error) => {
@@ -149,13 +156,22 @@ impl PendingFetch {
         }
     }
 
-    /// Queues an idle entry for its shard.
+    /// Gives an idle entry the records that came with its marks, or else queues it for its shard.
     fn queue_read(&mut self, router: &Router, index: usize) {
         let entry = &mut self.entries[index];
         let Some(item) = entry.item.filter(|_| entry.is_idle) else { return };
         entry.is_idle = false;
-        self.outcomes[index] = unavailable();
         self.idle_count = self.idle_count.saturating_sub(1);
+        // A fetch that goes on waiting would miss this partition's next change.
+        if self.limits.min_bytes <= 1
+            && let Some((outcome, handover)) = self.watch.partitions.take_handed_over(&item)
+        {
+            self.requested_bytes += outcome.bytes() as u64;
+            (self.outcomes[index], entry.handover) = (outcome, Some(handover));
+            self.has_handover = true;
+            return;
+        }
+        self.outcomes[index] = unavailable();
         self.requested_bytes += u64::from(item.max_bytes);
         self.watch.partitions.begin_read(item.group);
         slice_for(&mut self.unsent, router.owner(item.group), Vec::new).push(index);
@@ -163,12 +179,18 @@ impl PendingFetch {
 
     /// Sends the queued entries to their shards. Unless `is_last`, also waits for the other partitions' marks.
     pub(super) fn send(&mut self, router: &Router, is_last: bool) {
+        self.watch.partitions.drop_unread();
+        // On one shard, a read wakes no other thread.
+        self.watch.partitions.set_wants_batches(
+            self.limits.min_bytes <= 1
+                && self.watch.owner_shards.iter().any(|owner| *owner != router.shard()),
+        );
         for (shard, entries) in std::mem::take(&mut self.unsent) {
             self.pending_slices.push(self.send_slice(router, shard, entries, self.limits.max_wait_ms));
         }
         let wait_ms =
             if self.pending_slices.is_empty() { self.limits.max_wait_ms } else { OPEN_ENDED_WAIT_MS };
-        if !is_last && self.idle_count > 0 && wait_ms > 0 {
+        if !is_last && self.idle_count > 0 && wait_ms > 0 && !self.has_handover {
             self.change_wait = Some(self.send_slice(router, router.shard(), Vec::new(), wait_ms));
         }
     }
@@ -211,7 +233,10 @@ impl PendingFetch {
         snapshot: &Snapshot,
         next_position: Option<SessionPosition>,
     ) {
-        let mut is_response_due = false;
+        let mut is_response_due = self.has_handover;
+        if is_response_due {
+            self.end_waits(&context.router);
+        }
         while !self.pending_slices.is_empty() || self.change_wait.is_some() {
             let replies = std::future::poll_fn(|task_context| self.poll_replies(task_context)).await;
             if is_response_due {
@@ -222,17 +247,21 @@ impl PendingFetch {
                 let left_ms = self.deadline_ms.saturating_sub(clock::monotonic_ms());
                 self.limits.max_wait_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
                 self.queue_changed(context, snapshot, next_position);
+                is_response_due |= self.has_handover;
                 self.send(&context.router, is_response_due);
             }
             if is_response_due {
-                for pending_slice in self.pending_slices.iter().chain(&self.change_wait.take()) {
-                    context
-                        .router
-                        .notify(pending_slice.shard, Request::FetchNow { fetch: pending_slice.call });
-                }
+                self.end_waits(&context.router);
             }
         }
         self.read_deferred(&context.router).await;
+    }
+
+    /// Makes every part reply with what it has.
+    fn end_waits(&mut self, router: &Router) {
+        for pending_slice in self.pending_slices.iter().chain(&self.change_wait.take()) {
+            router.notify(pending_slice.shard, Request::FetchNow { fetch: pending_slice.call });
+        }
     }
 
     /// Has the deferred reads done that fit into the response. Others follow while the response is empty or a read has
@@ -281,6 +310,13 @@ impl PendingFetch {
         }
     }
 
+    /// Counts the records that came with marks and are in the response.
+    pub(super) fn count_handovers(&self, metrics: &ShardMetrics) {
+        for (entry, outcome) in self.entries.iter().zip(&self.outcomes).filter(|_| self.has_handover) {
+            entry.handover.iter().for_each(|handover| handover.count_delivered(outcome, metrics));
+        }
+    }
+
     /// Removes all records, and refunds them.
     pub(super) fn discard_records(&mut self, router: &Router) {
         let records = self
@@ -296,7 +332,10 @@ impl PendingFetch {
     pub(super) fn refund(&self, router: &Router, records: Vec<(usize, Vec<Bytes>)>) {
         let mut parts = Vec::new();
         for (index, chunks) in records.into_iter().filter(|(_, chunks)| !chunks.is_empty()) {
-            let Some(FetchItem { group, .. }) = self.entries[index].item else { continue };
+            let Entry { item: Some(FetchItem { group, .. }), handover: None, .. } = self.entries[index]
+            else {
+                continue;
+            };
             let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
             slice_for(&mut parts, router.owner(group), Vec::new).push((group, bytes));
         }

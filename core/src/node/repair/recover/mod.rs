@@ -91,7 +91,7 @@ pub struct RecoverySummary {
     pub damaged: Vec<(String, String)>,
 }
 
-/// Plans the recovery of a data directory and determines what it would keep and abandon. Changes nothing.
+/// Plans the recovery of a data directory and determines what it would keep and abandon. Changes no record.
 ///
 /// # Errors
 /// See [`RepairError`].

@@ -9,6 +9,10 @@
 //!
 //! The seed determines all other ordering.
 
+mod scheduler;
+mod shared_wal;
+mod wal_task;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,16 +24,19 @@ use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::state::{Broker, Change};
 use chronik_core_shard::message::{Call, PeerMessage, PeerOut, Reply, Request};
 use chronik_core_shard::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
-use chronik_wal::disk::{OpenMode, SimDisk};
+use chronik_wal::disk::SimDisk;
 use chronik_wal::identity::{Identity, shard_of};
 use chronik_wal::partition::JobClass;
-use chronik_wal::shard_wal::{WalConfig, WalError, WalWrite, perform_write_blocking};
+use chronik_wal::shard_wal::{WalConfig, WalWrite};
 use chronik_wal::tiered::StoreRequest;
-use chronik_wal::types::{NodeId, ShardId, WalWriteNumber};
+use chronik_wal::types::{NodeId, ShardId};
+use chronik_wal_scheduler::Grant;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 use uuid::Uuid;
 
+use self::scheduler::Scheduler;
+use self::shared_wal::SharedWal;
 use super::authentication::NodeAuth;
 use super::checks::caching::FLUSH_MS;
 use super::checks::last_copy::DestroyedBatches;
@@ -48,9 +55,6 @@ pub const CLUSTER_ID_STORE_FAILED: &str = "noting the cluster's id";
 /// Exit message of a node that has detected that its data directory is an outdated copy.
 pub const OUTDATED_DATA_DIRECTORY: &str = "outdated data directory";
 
-/// Delay before retrying a WAL write that the disk rejected, as in the pump.
-const WRITE_RETRY_US: u64 = 50_000;
-
 /// Interval at which an operation checks whether its disk still hangs.
 const HUNG_RETRY_US: u64 = 500_000;
 
@@ -68,8 +72,12 @@ pub enum NodeEvent {
     RunShard(usize, u64),
     /// The device performs one WAL write.
     WalWrite(usize, WalWrite),
+    /// The thread of the shared WAL writes what the shards have queued.
+    SharedWalWrite,
     /// A helper thread runs a job.
     RunJob(usize, JobId, Job),
+    /// The scheduler gets a permit back, or a pause has ended.
+    AdmitJobs(Option<Grant>),
     /// A helper thread is free again.
     HelperFree(usize, JobClass),
     /// A user's request is read from its connection.
@@ -135,10 +143,23 @@ pub struct Node {
     pub start_count: u64,
     /// Number of batches written directly to their partition files.
     pub direct_writes: u64,
+    /// Number of WAL writes that the shared WAL has made durable.
+    pub shared_wal_writes: u64,
+    /// Bytes that the node's ended processes have read from their read caches.
+    pub read_cache_hit_bytes: u64,
+    /// Number of times that a job has waited for the scheduler.
+    pub scheduler_waits: u64,
+    has_scheduler: bool,
+    scheduler: Option<Scheduler>,
+    has_shared_wal: bool,
+    shared_wal: Option<SharedWal>,
     /// Number of times that a fetch summary was compared with its partition.
     pub summaries_compared: u64,
     rack: Option<&'static str>,
     has_idle_consumer: bool,
+    has_handovers: bool,
+    /// Number of times that a consumer has taken its records from marks.
+    pub handovers: u64,
     /// Current maximum latency of a device write or a job, in microseconds.
     pub delay_us_max: u64,
     /// No WAL write completes before this time.
@@ -193,9 +214,18 @@ impl Node {
             snapshot: None,
             start_count: 0,
             direct_writes: 0,
+            shared_wal_writes: 0,
+            read_cache_hit_bytes: 0,
+            has_shared_wal: plan.has_shared_wal,
+            shared_wal: None,
+            scheduler_waits: 0,
+            has_scheduler: plan.has_scheduler,
+            scheduler: None,
             summaries_compared: 0,
             rack: plan.is_large.then(|| super::large::RACKS[number]),
             has_idle_consumer: plan.has_idle_consumers,
+            has_handovers: plan.has_handovers,
+            handovers: 0,
             delay_us_max: 400,
             stalled_until_us: 0,
             is_wal_hung: false,
@@ -304,6 +334,10 @@ impl Node {
         let starts =
             open_shards(&disk, &setup, &identity, own_registration).map_err(|error| error_text(&error))?;
         let snapshot = starts[0].snapshot.clone();
+        self.shared_wal = self
+            .has_shared_wal
+            .then(|| SharedWal::new(starts.iter().map(|start| start.seed.wal.clone()).collect()));
+        self.scheduler = self.has_scheduler.then(|| Scheduler::new(self.queue.now_us()));
         let mut opened = Vec::new();
         for start in starts {
             opened.push(start.open(&disk).map_err(|error| error_text(&error))?);
@@ -313,8 +347,9 @@ impl Node {
         for (number, shard) in opened.into_iter().enumerate() {
             let (inbox, jobs) = (VecDeque::new(), VecDeque::new());
             let recovered_bytes = shard.tail_bytes();
-            let consumer =
-                self.has_idle_consumer.then(|| IdleConsumer::new(self.start_count.is_multiple_of(2)));
+            let consumer = self
+                .has_idle_consumer
+                .then(|| IdleConsumer::new(self.start_count.is_multiple_of(2), self.has_handovers));
             self.shards.push(SimShard {
                 shard,
                 recovered_bytes,
@@ -333,7 +368,13 @@ impl Node {
 
     /// Terminates the process and discards all its in-memory state.
     pub fn terminate(&mut self) {
+        if let Some(shared_wal) = self.shared_wal.take().filter(|_| self.has_stopped()) {
+            shared_wal.remove(&self.node_disk());
+        }
+        self.read_cache_hit_bytes +=
+            self.shards.first().map_or(0, |first| first.shard.files().read_cache().hit_bytes());
         self.shards.clear();
+        self.scheduler = None;
         self.auth = None;
         self.last_arrival_us.clear();
         self.queue.clear();
@@ -440,7 +481,9 @@ impl Node {
                 self.schedule_step(shard, at_us);
             }
             NodeEvent::RunShard(shard, number) => self.step_shard(shard, number, rng, node_outputs),
-            NodeEvent::WalWrite(..) if self.is_wal_hung => _ = self.queue.schedule_after(HUNG_RETRY_US, step),
+            NodeEvent::WalWrite(..) | NodeEvent::SharedWalWrite if self.is_wal_hung => {
+                _ = self.queue.schedule_after(HUNG_RETRY_US, step)
+            }
             NodeEvent::RunJob(_, _, Job::File(_) | Job::Block(_) | Job::Integrity(_))
                 if self.are_files_hung =>
             {
@@ -449,7 +492,11 @@ impl Node {
             NodeEvent::WalWrite(..) if self.queue.now_us() < self.stalled_until_us => {
                 self.queue.schedule_at(self.stalled_until_us, step);
             }
-            NodeEvent::WalWrite(shard, wal_write) => self.write_wal(shard, wal_write, rng, node_outputs),
+            NodeEvent::WalWrite(shard, wal_write) => {
+                self.share_or_write_wal(shard, wal_write, rng, node_outputs)
+            }
+            NodeEvent::AdmitJobs(completed) => self.admit_jobs(completed, rng),
+            NodeEvent::SharedWalWrite => self.write_shared_wal(rng, node_outputs),
             NodeEvent::RunJob(shard, id, job) => {
                 let disk = self.node_disk();
                 let (class, done) = (job.class(), job.run(&disk));
@@ -556,6 +603,7 @@ impl Node {
         let mut outputs = sim_shard.shard.take_outputs();
         if let Some(consumer) = sim_shard.consumer.as_mut().filter(|_| outputs.fatal.is_none()) {
             self.summaries_compared += consumer.check(&sim_shard.shard, &mut outputs);
+            self.handovers += std::mem::take(&mut consumer.handover_count);
         }
         let needs_step = has_more_work || !sim_shard.inbox.is_empty();
         let due_ms = sim_shard.shard.next_deadline_ms().unwrap_or(u64::MAX).min(now.mono_ms + IDLE_WAIT_MS);
@@ -591,6 +639,13 @@ impl Node {
             } else {
                 let delay_us = self.random_delay_us(rng)
                     + if self.has_write_caching { rng.random_range(0..3_000) } else { 0 };
+                if let Some(Scheduler { load, .. }) = &self.scheduler {
+                    load.record_wal_write(
+                        wal_write.written_len(),
+                        delay_us + self.slow_write_us,
+                        wal_write.is_cached,
+                    );
+                }
                 self.queue
                     .schedule_after(delay_us + self.slow_write_us, NodeEvent::WalWrite(shard, wal_write));
             }
@@ -658,67 +713,9 @@ impl Node {
             let next = sim_shard.jobs.iter().position(|(_, job)| has_thread(job.class()));
             let Some((id, job)) = next.and_then(|next| sim_shard.jobs.remove(next)) else { return };
             *sim_shard.running_jobs.entry(job.class()).or_default() += 1;
-            let delay_us = self.random_delay_us(rng);
-            self.queue.schedule_after(delay_us, NodeEvent::RunJob(shard, id, job));
+            self.start_job(shard, id, job, rng);
         }
     }
-
-    fn write_wal(
-        &mut self,
-        shard: usize,
-        wal_write: WalWrite,
-        rng: &mut SmallRng,
-        node_outputs: &mut Vec<NodeOutput>,
-    ) {
-        self.direct_writes += wal_write.placed.len() as u64;
-        let written = match self.planted_bug {
-            Some(PlantedBug::WalWriteTruncated) => write_truncated(&self.disk, &wal_write),
-            _ => {
-                let disk = self.node_disk();
-                perform_write_blocking(&disk, &wal_write)
-            }
-        };
-        if self.disk.has_crashed() {
-            return node_outputs
-                .push(NodeOutput::Exited("the machine crashed during a WAL write".to_owned()));
-        }
-        match written {
-            Err(error)
-                if error.is_transient() && self.planted_bug != Some(PlantedBug::RejectedWalWriteIgnored) =>
-            {
-                self.queue.schedule_after(
-                    rng.random_range(1..80),
-                    NodeEvent::DeliverToShard(shard, Event::TurnRefused),
-                );
-                self.queue.schedule_after(WRITE_RETRY_US, NodeEvent::WalWrite(shard, wal_write));
-            }
-            // The planted bug treats the rejected write as durable.
-            Err(error) if error.is_transient() => self.on_wal_durable(shard, wal_write.turn, rng),
-            Err(error) if self.planted_bug != Some(PlantedBug::WriteErrorIgnored) => {
-                node_outputs.push(NodeOutput::Exited(error.to_string()));
-            }
-            _ if self.planted_bug == Some(PlantedBug::DurableBeforeWrite) => {}
-            _ => self.on_wal_durable(shard, wal_write.turn, rng),
-        }
-    }
-
-    fn on_wal_durable(&mut self, shard: usize, wal_write: WalWriteNumber, rng: &mut SmallRng) {
-        self.queue.schedule_after(
-            rng.random_range(1..80),
-            NodeEvent::DeliverToShard(shard, Event::TurnDurable(wal_write)),
-        );
-    }
-}
-
-/// Performs a WAL write without its last sector, for [`PlantedBug::WalWriteTruncated`].
-fn write_truncated(disk: &SimDisk, wal_write: &WalWrite) -> Result<(), WalError> {
-    use chronik_wal::disk::Disk;
-    let bytes = wal_write.encode();
-    let written_len = (128 + wal_write.body_len()).saturating_sub(512).next_multiple_of(512).min(bytes.len());
-    let written = disk.open(&wal_write.path, OpenMode::ReadWrite).and_then(|file| {
-        file.write_all_at(&bytes[..written_len], wal_write.position).and_then(|()| file.fdatasync())
-    });
-    written.map_err(|source| WalError::Io { what: "write", path: wal_write.path.clone(), source })
 }
 
 /// Returns the incarnation id of a node's process. Request ids are counted up from it, so these are far apart, as random ones
