@@ -161,10 +161,11 @@ impl CommitPacing {
         let is_throttled = stall_ms >= STALL_MS && now_ms - older_at_ms <= STALL_REPEAT_WINDOW_MS;
         let interval_ms = (stall_ms / STALL_DIVISOR).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
         let saves_writes = baseline.writes * interval_ms > baseline.elapsed_ms;
+        let is_steady = (85..=115).contains(&sample.rate_percent_of(previous));
         let burst_records = baseline.plus(older).plus(newer).largest_write_records;
         let has_headroom =
             burst_records * baseline.elapsed_ms >= HEADROOM_INTERVALS * interval_ms * baseline.records;
-        if is_throttled && saves_writes && has_headroom && now_ms >= self.retry_at_ms {
+        if is_throttled && saves_writes && has_headroom && is_steady && now_ms >= self.retry_at_ms {
             self.spacing = Some(Spacing { interval_ms, baseline, spaced_total: Sample::default() });
             self.previous_sample = Sample::default();
         }
