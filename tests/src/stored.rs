@@ -38,7 +38,11 @@ pub fn start_broker(commit: &str, directory: &Path) -> Broker {
 /// Kills the broker and archives its data directory as the fixture for `commit`.
 pub fn save_fixture(commit: &str, mut broker: Broker) {
     broker.kill();
-    let data = broker.data_dir();
+    archive(commit, &broker.data_dir());
+}
+
+/// Archives the data directory of a broker that is not running as the fixture for `commit`.
+pub fn archive(commit: &str, data: &Path) {
     let (parent, name) =
         (data.parent().expect("the data directory has a parent"), data.file_name().expect("a name"));
     let rename = format!("s/^{}/{DATA_DIR_NAME}/", name.to_string_lossy());

@@ -5,17 +5,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chronik_net::codec::{ErrorCode, ProduceRequest};
-use chronik_tests::broker::{Broker, Options, server_binary};
+use chronik_tests::broker::{Broker, server_binary};
 use chronik_tests::cluster::{self, Cluster, FORMATION_TIMEOUT};
 use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::topics::{alter_resource, create};
 use chronik_tests::wire::{Connection, produce_request};
-use chronik_tests::{bench_run, http, lock, paths};
+use chronik_tests::{bench_run, http, lock, paths, report, stored};
 
 const SHARDS: u16 = 8;
 const PARTITIONS: i32 = 16;
 const BROKER_RESOURCE: i8 = 4;
+const FIXTURE_COMMIT: &str = "81ad1fd";
+const FIXTURE_RECORD_COUNT: usize = 192;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHARED_WRITES: &str = "chronik_shared_wal_writes_total";
 
@@ -27,7 +29,7 @@ struct Node {
 
 impl Node {
     fn start(name: &str) -> Self {
-        let broker = Broker::start_with(name, Options::default().shards(SHARDS));
+        let broker = Broker::start_with(name, stored::options().shards(SHARDS));
         create(&mut broker.connect(), "t", PARTITIONS, &[]);
         Self { broker, count: 0 }
     }
@@ -170,6 +172,24 @@ fn a_killed_node_needs_the_shared_wal_and_recovers_from_it_with_any_number_of_sh
     node.kill_with_shared_records();
     node.broker.restart_with_shards(3);
     node.check();
+}
+
+#[test]
+fn a_stored_directory_with_records_only_in_its_shared_wal_opens_intact() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("stored-shared");
+    let options =
+        stored::options().shards(SHARDS).data_dir(&stored::unpack(FIXTURE_COMMIT, directory.path()));
+    Node { broker: Broker::start_with("stored-shared", options), count: FIXTURE_RECORD_COUNT }.check();
+}
+
+#[test]
+#[ignore = "regenerates the fixture"]
+fn on_demand_writes_a_directory_with_records_only_in_its_shared_wal() {
+    let mut node = Node::start("stored-shared");
+    node.kill_with_shared_records();
+    stored::archive(FIXTURE_COMMIT, &node.broker.data_dir());
+    report(&format!("{} records", node.count));
 }
 
 #[test]
