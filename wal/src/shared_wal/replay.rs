@@ -62,6 +62,7 @@ pub(crate) fn replay(disk: &dyn Disk, config: &WalConfig) -> Result<Replayed, Wa
     let is_expected = |header: &FileHeader| {
         header.directory == config.identity.directory
             && header.file_bytes.get() == file.len() as u64
+            && SharedWrite::all(*header, &file).next().is_some()
             && guard.as_deref().and_then(SegmentHeader::guard_id).is_none_or(|id| id == header.id.get())
     };
     let Some(header) = header.filter(is_expected).filter(|_| !InternalBug::SharedWalIgnored.is_planted())

@@ -114,12 +114,12 @@ fn path() -> std::path::PathBuf {
 
 #[test]
 fn a_crash_at_any_step_loses_no_durable_write() {
-    for blocks in [4, 24] {
+    for blocks in [7, 24] {
         let mut whole_run = Node::new(blocks as u64);
         let first_step = whole_run.disk.steps();
         whole_run.run(blocks).unwrap();
         assert!(
-            whole_run.shared_count > if blocks == 4 { 5 } else { 60 },
+            whole_run.shared_count > if blocks == 7 { 5 } else { 60 },
             "{} were shared",
             whole_run.shared_count
         );
@@ -151,12 +151,19 @@ fn a_crash_at_any_step_of_the_recovery_loses_no_durable_write() {
 }
 
 #[test]
-fn a_file_that_is_missing_truncated_or_another_is_reported_until_it_is_put_back() {
+fn a_file_that_is_missing_truncated_emptied_or_another_is_reported_until_it_is_put_back() {
     let other = Node::new(2);
     SharedWalWriter::create(&other.disk, &other.disk, &configs(), 32 * BLOCK, 99).unwrap();
     let (node, disk) = Node::after_power_cut();
     let intact = disk.contents(&path()).unwrap();
-    for wrong in [None, Some(Vec::new()), Some(intact[..8 * BLOCK].to_vec()), other.disk.contents(&path())] {
+    let only_header = [&intact[..BLOCK], &vec![0; intact.len() - BLOCK]].concat();
+    for wrong in [
+        None,
+        Some(Vec::new()),
+        Some(only_header),
+        Some(intact[..8 * BLOCK].to_vec()),
+        other.disk.contents(&path()),
+    ] {
         match wrong {
             Some(contents) => disk.put_file(&path(), contents),
             None => disk.remove_file(&path()).unwrap(),
@@ -192,7 +199,7 @@ fn an_older_copy_of_a_segment_is_reported_and_left_unchanged() {
 /// A flip in the newest shared write looks like a torn write, as in the newest write of any WAL.
 #[test]
 fn a_flipped_bit_in_an_earlier_write_is_never_a_silent_loss() {
-    for position in (BLOCK..4 * BLOCK).step_by(211) {
+    for position in (2 * BLOCK..5 * BLOCK).step_by(211) {
         let mut node = Node::new(1);
         let mut writer = node.create(32).unwrap();
         [&[0, 1, 2][..], &[0, 1, 2], &[0]].iter().for_each(|shards| node.round(&mut writer, shards).unwrap());

@@ -1,6 +1,7 @@
 //! Creates, writes and removes the shared WAL. Blocking; one thread of the node owns the writer.
 //!
-//! Invariant: the ring never passes the oldest copy that a shard still needs. It refuses writes instead.
+//! Invariant: the ring never passes the oldest copy that a shard still needs, nor its newest write. It refuses writes
+//! instead. It therefore always holds a valid write.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,6 +41,8 @@ pub struct SharedWalWriter {
     ring_bytes: u64,
     /// Where the next write goes. Positions in the ring keep increasing across wraps.
     head: u64,
+    /// Where the newest write begins.
+    newest_start: u64,
     /// The number of each shard's newest copied write.
     newest_writes: Vec<U64>,
     /// The position of each shard's oldest copy that may still be needed.
@@ -68,24 +71,27 @@ impl SharedWalWriter {
         let shard_count = u16::try_from(shards.len()).map_err(io::Error::other)?;
         let header = FileHeader::new(id, file_bytes as u64, shards[0].identity.directory, shard_count);
         create_file(background_disk, &path, &header)?;
-        // ORDER: the file is durable before the first guard requires it, and all guards before the first copy.
-        for shard in shards {
-            let guard = SegmentHeader::guard_block(&shard.identity, GUARD_SEGMENT_VERSION, id);
-            replace_file(background_disk, &slot_path(&shard.directory, GUARD_SLOT), &guard)?;
-        }
         let file = disk.open(&path, OpenMode::ReadWrite)?;
         let per_shard_bytes = size_of::<U64>() + size_of::<CopyHeader>() + SHARED_WRITE_BYTES_MAX;
-        Ok(Self {
+        let mut writer = Self {
             file_id: file.id()?,
             file,
             path,
             id,
             ring_bytes: (file_bytes - BLOCK) as u64,
             head: 0,
+            newest_start: 0,
             newest_writes: vec![U64::ZERO; shards.len()],
             oldest_copies: vec![None; shards.len()],
             buffer: AlignedBuffer::new(size_of::<WriteHeader>() + shards.len() * per_shard_bytes)?,
-        })
+        };
+        writer.write(&[]).map_err(io::Error::other)?;
+        // ORDER: the file and its first write are durable before the first guard requires them, and all guards before the first copy.
+        for shard in shards {
+            let guard = SegmentHeader::guard_block(&shard.identity, GUARD_SEGMENT_VERSION, id);
+            replace_file(background_disk, &slot_path(&shard.directory, GUARD_SLOT), &guard)?;
+        }
+        Ok(writer)
     }
 
     /// Frees the copies of every shard that has since made a write of its own. `own_write` returns the newest such write.
@@ -119,11 +125,12 @@ impl SharedWalWriter {
         let wraps = self.head % self.ring_bytes + bytes as u64 > self.ring_bytes;
         let start = if wraps { self.head.next_multiple_of(self.ring_bytes) } else { self.head };
         let is_guarded = !InternalBug::SharedWalOverwritten.is_planted();
-        let oldest = self.oldest_copies.iter().flatten().min().filter(|_| is_guarded).unwrap_or(&start);
+        let oldest =
+            self.oldest_copies.iter().flatten().min().filter(|_| is_guarded).unwrap_or(&self.newest_start);
         if start + bytes as u64 - oldest > self.ring_bytes {
             return Ok(SharedOutcome::Full);
         }
-        self.head = start + bytes as u64;
+        (self.newest_start, self.head) = (start, start + bytes as u64);
         for write in writes {
             let shard = usize::from(write.identity.shard.0);
             self.newest_writes[shard] = write.turn.0.into();
