@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chronik_tests::compare::cost::{self, CostPlan};
-use chronik_tests::compare::side::SystemKind;
 use chronik_tests::compare::table::Table;
 use chronik_tests::compare::{Plan, execute, groups, load_names, page};
 use chronik_tests::{lock, panic_text, paths, report};
@@ -37,7 +36,7 @@ struct Arguments {
         value_parser = PossibleValuesParser::new(load_names()))]
     loads: Vec<String>,
     /// Instead of comparing with Kafka, count what fixed loads cost chronik with each number of --shards. Needs root.
-    /// --only selects one load: small, tail-1, tail-10, large, tls, lag, backlog or compaction.
+    /// --only selects one load: java, small, tail-1, tail-10, large, tls, lag, backlog or compaction.
     #[arg(long, group = "compared")]
     cost: bool,
     /// Numbers of shards for --cost, separated by commas.
@@ -121,9 +120,7 @@ fn measure_cost(plan: Plan, shard_counts: Vec<u16>) -> Table {
         ..
     } = plan;
     let plan = CostPlan { nodes, shard_counts, rounds, load_duration, backlog_bytes, only_load, baseline };
-    let mut table = Table::new(SystemKind::Baseline);
-    table.add_note(cost::execute(&plan, report));
-    table
+    cost::execute(&plan, report)
 }
 
 /// Arranges for the brokers' data, which can be gigabytes, to be deleted even if the run fails.

@@ -2,6 +2,7 @@
 //!
 //! A section lies between the lines `<!-- NAME -->` and `<!-- end -->`. The text outside it is never changed.
 
+use super::chart::Subject;
 use super::table::Table;
 use crate::broker::server_binary;
 use crate::paths;
@@ -10,7 +11,6 @@ use std::path::PathBuf;
 use std::process::Command;
 
 const END: &str = "<!-- end -->";
-const CHART_FILE: &str = "latency.svg";
 
 fn path() -> PathBuf {
     paths::repository().join("bench/docs/results.md")
@@ -45,8 +45,9 @@ pub fn publish(section: &str, arguments: &[String], table: &Table) -> Result<(),
         table.markdown_for_manual()
     );
     if let Some(svg) = table.chart.svg() {
-        write(path().with_file_name(CHART_FILE), svg)?;
-        text += &format!("\n![End-to-end p99 against the rate]({CHART_FILE})\n");
+        let Subject { file, title, .. } = table.chart.subject;
+        write(path().with_file_name(file), svg)?;
+        text += &format!("\n![{title}]({file})\n");
     }
     write(path(), replace(&read()?, section, &text)?)
 }

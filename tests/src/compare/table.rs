@@ -1,7 +1,7 @@
 //! Renders the results as Markdown tables for the manual. Each row has the medians of chronik and Kafka,
 //! their ratio, and whether the target was met.
 
-use super::chart::Chart;
+use super::chart::{Chart, LATENCY};
 use super::side::SystemKind;
 use super::{Metric, Pairing, Target};
 
@@ -43,7 +43,7 @@ impl Table {
     /// Creates an empty table that compares chronik with `reference`.
     #[must_use]
     pub fn new(reference: SystemKind) -> Self {
-        Self { reference_system: reference, chart: Chart::default(), rows: Vec::new(), notes: Vec::new() }
+        Self { reference_system: reference, chart: Chart::new(&LATENCY), rows: Vec::new(), notes: Vec::new() }
     }
 
     /// Adds a metric to its row.

@@ -31,7 +31,7 @@ fn each_load_of_the_cost_benchmark_moves_its_records() {
     }
     let _machine = lock::machine_shared();
     for (nodes, load) in load_names().into_iter().map(|load| (1, load)).chain([(3, "tls")]) {
-        let table = execute(&plan(nodes, load), report);
+        let table = execute(&plan(nodes, load), report).markdown();
         let [received, sent] =
             ["records received, MB", "records sent, MB"].map(|title| figure(&table, title));
         let is_plausible = match load {

@@ -36,6 +36,7 @@ pub(super) const COUNTERS: [Counter; 12] = [
 ];
 
 const ADDED_COUNT: usize = 9;
+pub(super) const CPU_TIME: usize = 2;
 
 pub(super) const BYTES_IN: &str = "chronik_record_bytes_in_total";
 pub(super) const BYTES_OUT: &str = "chronik_record_bytes_out_total";

@@ -10,10 +10,12 @@ mod nodes;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use self::counters::{COUNTERS, Counters};
+use self::counters::{COUNTERS, CPU_TIME, Counters};
 use self::loads::{JAVA, LOADS, Load};
 use self::nodes::Nodes;
-use super::table::{format_number, median};
+use super::chart::{COST, Chart};
+use super::side::SystemKind;
+use super::table::{Table, format_number, median};
 use crate::broker::{bench_binary, server_binary};
 use crate::toolchain;
 
@@ -42,8 +44,10 @@ pub fn load_names() -> Vec<&'static str> {
     LOADS.iter().map(|load| load.name).collect()
 }
 
-/// Runs a plan, and returns its results as a Markdown table. Needs root.
-pub fn execute(plan: &CostPlan, mut log_progress: impl FnMut(&str)) -> String {
+/// Runs a plan, and returns its results. Needs root.
+pub fn execute(plan: &CostPlan, mut log_progress: impl FnMut(&str)) -> Table {
+    let mut table = Table::new(SystemKind::Baseline);
+    table.chart = Chart::new(&COST);
     // The nodes' network namespaces could not reach a registry, so the programs are built first.
     let (server, _) = (server_binary(), bench_binary());
     let servers = Vec::from_iter(
@@ -70,8 +74,26 @@ pub fn execute(plan: &CostPlan, mut log_progress: impl FnMut(&str)) -> String {
             }
         }
         text += &rows(load.title, &runs);
+        add_line(&mut table.chart, load.name, &plan.shard_counts, &runs);
     }
-    text
+    table.add_note(text);
+    table
+}
+
+/// Adds the CPU times of the first columns, which are not the baseline's.
+fn add_line(chart: &mut Chart, name: &str, shard_counts: &[u16], runs_by_column: &[Vec<Counters>]) {
+    let columns =
+        || shard_counts.iter().zip(runs_by_column).map(|(shards, runs)| (*shards, median_of(runs, CPU_TIME)));
+    let Some((_, base)) = columns().min_by_key(|(shards, _)| *shards).filter(|(_, base)| *base > 0.0) else {
+        return;
+    };
+    columns()
+        .filter(|(_, time)| *time > 0.0)
+        .for_each(|(shards, time)| chart.add(name, shards.into(), time / base));
+}
+
+fn median_of(runs: &[Counters], counter: usize) -> f64 {
+    median(&Vec::from_iter(runs.iter().map(|run| run[counter]))).unwrap_or(0.0)
 }
 
 /// Runs a load on new nodes. It gets a thread of its own, because that thread moves into the clients' network namespace.
@@ -85,9 +107,7 @@ fn measure(plan: &CostPlan, load: &Load, server: &Path, shards: u16) -> Counters
 fn rows(mut title: &str, runs_by_column: &[Vec<Counters>]) -> String {
     let mut text = String::new();
     for (index, counter) in COUNTERS.iter().enumerate() {
-        let median_of =
-            |runs: &Vec<Counters>| median(&Vec::from_iter(runs.iter().map(|run| run[index]))).unwrap_or(0.0);
-        let medians = Vec::from_iter(runs_by_column.iter().map(median_of));
+        let medians = Vec::from_iter(runs_by_column.iter().map(|runs| median_of(runs, index)));
         if medians.iter().any(|value| *value > 0.0) {
             let cells =
                 String::from_iter(medians.into_iter().map(|value| format!(" {} |", format_number(value))));
@@ -95,4 +115,19 @@ fn rows(mut title: &str, runs_by_column: &[Vec<Counters>]) -> String {
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_chart_relates_the_cpu_time_to_that_with_the_fewest_shards() {
+        assert!(COUNTERS[CPU_TIME].title.starts_with("CPU time"));
+        let (mut chart, runs) =
+            (Chart::new(&COST), [12.0, 3.0, 6.0, 99.0].map(|time| vec![[time; COUNTERS.len()]]));
+        add_line(&mut chart, "small", &[16, 1, 4], &runs);
+        let svg = chart.svg().unwrap();
+        assert!(svg.contains(r#"points="70,310 375,175 680,40""#) && svg.contains(">small<"), "{svg}");
+    }
 }

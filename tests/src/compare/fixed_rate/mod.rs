@@ -219,7 +219,7 @@ impl Scenario {
                 side.kind(),
                 format_number(p99_ms)
             ));
-            table.chart.add(side.kind(), rate, p99_ms);
+            table.chart.add(&side.kind().to_string(), rate, p99_ms);
             is_saturated = measurement.machine_cpu.is_saturated();
             p99_ms < P99_LIMIT_MS
         });
