@@ -64,6 +64,7 @@ pub(super) enum Work {
         identity: Option<Box<PartitionIdentity>>,
     },
     Entries {
+        is_for_repair: bool,
         view: SegmentView,
         from: RaftIndex,
         max_bytes: usize,
@@ -170,7 +171,9 @@ impl FileJob {
             Work::Verify { view, from, max_bytes, identity } => {
                 FileDone::Read(view.verify(disk, from, max_bytes, identity.as_deref()))
             }
-            Work::Entries { view, from, max_bytes } => FileDone::Entries(view.entries(disk, from, max_bytes)),
+            Work::Entries { view, from, max_bytes, is_for_repair } => {
+                FileDone::Entries(view.entries(disk, from, max_bytes, is_for_repair))
+            }
             Work::OffsetForTimestamp { views, timestamp, from, up_to, unwritten: (since_ms, batches) } => {
                 // Passing over a batch that cannot be searched would return a later offset.
                 let find = |batch: &bytes::Bytes| {

@@ -250,11 +250,14 @@ impl SegmentView {
         disk: &dyn Disk,
         from: RaftIndex,
         max_bytes: usize,
+        is_for_repair: bool,
     ) -> Result<Vec<LogEntry>, FilesError> {
         let mut entries: Vec<LogEntry> = Vec::new();
         let mut bytes = 0;
         let mut walk = EntryScanner::new(self, disk, from)?;
-        walk.load(disk, max_bytes);
+        if !is_for_repair {
+            walk.load(disk, max_bytes);
+        }
         // The entries before any corruption are returned. The next read starts there and reports the error.
         while let Some(entry) =
             walk.next(from).or_else(|error| if entries.is_empty() { Err(error) } else { Ok(None) })?
@@ -385,12 +388,23 @@ impl PartitionLog {
     /// hold that index.
     #[must_use]
     pub fn read_entries(&self, from_index: RaftIndex, max_bytes: usize) -> Option<FileJob> {
+        self.entries_job(from_index, max_bytes, false)
+    }
+
+    /// Like [`Self::read_entries`], but never from the read cache, so that a repair's outcome follows from the files. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_entries_for_repair(&self, from_index: RaftIndex, max_bytes: usize) -> Option<FileJob> {
+        self.entries_job(from_index, max_bytes, true)
+    }
+
+    fn entries_job(&self, from_index: RaftIndex, max_bytes: usize, is_for_repair: bool) -> Option<FileJob> {
         if from_index <= self.start.index || from_index > self.written().index {
             return None;
         }
         let number = self.segments.partition_point(|segment| segment.summary.last_index < from_index);
         let view = self.segment_view(number)?;
-        Some(FileJob(Work::Entries { view, from: from_index, max_bytes }))
+        Some(FileJob(Work::Entries { view, from: from_index, max_bytes, is_for_repair }))
     }
 
     /// A job that finds the first record with a timestamp of at least `timestamp` and an offset in

@@ -340,7 +340,7 @@ impl Storage {
                 }
                 match (context.partitions.get(&group))
                     .filter(|_| !is_behind && self.repairs.source_reads < SOURCE_READS_MAX)
-                    .and_then(|partition| partition.files.read_entries(from, READ_BYTES_MAX))
+                    .and_then(|partition| partition.files.read_entries_for_repair(from, READ_BYTES_MAX))
                 {
                     Some(job) => {
                         self.repairs.source_reads += 1;
