@@ -87,6 +87,13 @@ pub(super) struct MemoryUse {
 }
 
 impl Shard {
+    /// Returns whether partitions without a quorum hold so much memory that batches may be rejected. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_pinned_memory(&self) -> bool {
+        self.context.has_pinned_memory()
+    }
+
     /// Returns how far the shard's background writes are behind: 0 while they keep up, and 100 when clients
     /// are about to wait for them.
     #[must_use]

@@ -20,6 +20,14 @@ fn a_handover_for_the_store_is_not_blamed_on_congestion() {
         .unwrap_or_else(|reason| panic!("{reason}"));
 }
 
+/// In this run, a batch arrives just after the firewall is gone, while a partition still pins memory.
+#[test]
+fn a_rejection_beside_pinned_memory_is_expected() {
+    run(&RunPlan::with_lasting_fault(173_273_616_878_950, LastingFault::Firewall(26)).with_shared_work())
+        .map(|report| assert!(report.counts.contains_key("rejected beside pinned memory")))
+        .unwrap_or_else(|reason| panic!("{reason}"));
+}
+
 /// In this run, a follower forgets its silent leader, but cannot start an election yet.
 #[test]
 fn a_lost_leader_is_reported_without_an_election() {

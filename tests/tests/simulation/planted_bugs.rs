@@ -207,7 +207,7 @@ fn planted_bugs_of_clusters_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_tombstone_that_is_removed_early_is_found() {
-    assert_planted_bug_is_detected(PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 218, |seed| RunPlan {
+    assert_planted_bug_is_detected(PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 556, |seed| RunPlan {
         operations: 400,
         has_compaction: true,
         has_disk_wipes: false,

@@ -8,6 +8,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::model::Bounds;
 use super::replicas::STALE_LEADER_US_MAX;
+use crate::LastingFault;
 use crate::clients::records::{TopicPartition, check_no_empty_batch, decode_records, end_offset_of};
 use crate::clients::{InFlightRequest, PendingRequest, RequestBatch};
 use crate::setup::PlantedBug;
@@ -340,6 +341,18 @@ impl World {
             }
             // So does a node whose disk hangs, for the partitions that it still leads.
             ErrorCode::KafkaStorageError if self.report.counts.contains_key("hung disk") => Ok(()),
+            // A firewall can take a quorum for long. Batches that do not fit beside that partition's records are then rejected.
+            ErrorCode::KafkaStorageError
+                if matches!(self.plan.lasting_fault, Some(LastingFault::Firewall(_)))
+                    && self
+                        .nodes
+                        .iter()
+                        .filter_map(|node| node.pinned_memory_at_us)
+                        .any(|at_us| self.now_us() < at_us + 1_000_000) =>
+            {
+                self.count("rejected beside pinned memory");
+                Ok(())
+            }
             // A replica that has lost part of its partition log returns this error until it is rebuilt.
             ErrorCode::KafkaStorageError if self.report.counts.contains_key("bit rot") => {
                 self.count("damaged");

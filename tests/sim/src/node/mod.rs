@@ -149,6 +149,8 @@ pub struct Node {
     pub read_cache_hit_bytes: u64,
     /// Number of times that a job has waited for the scheduler.
     pub scheduler_waits: u64,
+    /// When a shard last had memory that partitions without a quorum pin.
+    pub pinned_memory_at_us: Option<u64>,
     has_scheduler: bool,
     scheduler: Option<Scheduler>,
     has_shared_wal: bool,
@@ -219,6 +221,7 @@ impl Node {
             has_shared_wal: plan.has_shared_wal,
             shared_wal: None,
             scheduler_waits: 0,
+            pinned_memory_at_us: None,
             has_scheduler: plan.has_scheduler,
             scheduler: None,
             summaries_compared: 0,
@@ -597,6 +600,9 @@ impl Node {
             consumer.fetch(&mut sim_shard.shard, ShardId(shard as u16), now);
         }
         let has_more_work = sim_shard.shard.step(now);
+        if sim_shard.shard.has_pinned_memory() {
+            self.pinned_memory_at_us = Some(self.queue.now_us());
+        }
         if self.reports_inbox {
             sim_shard.shard.report_inbox(queued - sim_shard.inbox.len(), sim_shard.inbox.len());
         }
