@@ -102,6 +102,9 @@ fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
         has_mirror_topics: true,
         dead_letters: true,
         has_idle_consumers: true,
+        has_handovers: true,
+        has_shared_wal: true,
+        has_scheduler: true,
         ..mixed
     };
     match missing {
