@@ -37,12 +37,14 @@ impl VerifiedRanges {
         wanted: Range<u64>,
         is_resident: impl FnOnce() -> bool,
     ) -> Range<u64> {
-        let is_empty = self.lock(modified).ranges.is_empty();
-        // The system call is made without the lock.
-        if !is_empty && !is_resident() {
-            self.lock(modified).ranges.clear();
-        }
         let mut state = self.lock(modified);
+        if !state.ranges.is_empty() {
+            // The system call is made without the lock.
+            drop(state);
+            let is_resident = is_resident();
+            state = self.lock(modified);
+            state.ranges.retain(|_| is_resident);
+        }
         if state.cleared_at.is_none_or(|at| at.elapsed() >= TRUST_TIME_MAX) {
             (state.cleared_at, state.ranges) = (Some(Instant::now()), Vec::new());
         }

@@ -35,7 +35,7 @@ const FRUITLESS_EVICTIONS_MAX: usize = 2;
 
 /// Number of calls of [`ReadCache::set_bytes_max`] after which an empty slab is unmapped. Until then it is reused, because fresh
 /// memory costs up to ten times as much as the copy into it.
-const EMPTY_SLAB_CHECKS_MAX: u32 = 300;
+const EMPTY_SLAB_CHECKS_MAX: u32 = 15;
 
 /// A segment's id and a position in its `.log` file.
 type RunKey = (u64, u64);
@@ -85,6 +85,8 @@ impl ReadCache {
     pub fn set_bytes_max(&self, bytes_max: u64) {
         let mut state = self.lock();
         state.bytes_max = bytes_max;
+        // A reader may have outlived its segment.
+        state.set_unused_slabs_aside();
         state.empty_slabs.iter_mut().for_each(|(_, checks)| *checks += 1);
         let expired = state.empty_slabs.extract_if(.., |(_, checks)| *checks >= EMPTY_SLAB_CHECKS_MAX);
         let mut freed = Vec::from_iter(expired.map(|(slab, _)| slab));
@@ -204,12 +206,7 @@ impl ReadCache {
             return;
         }
         keys.iter().for_each(|key| drop(state.runs.remove(key)));
-        for mut numbered in std::mem::take(&mut state.slabs) {
-            match numbered.slab.is_unused() {
-                true => state.empty_slabs.push((numbered.slab, 0)),
-                false => state.slabs.push_back(numbered),
-            }
-        }
+        state.set_unused_slabs_aside();
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -218,6 +215,18 @@ impl ReadCache {
 }
 
 impl State {
+    fn set_unused_slabs_aside(&mut self) {
+        if !self.slabs.iter_mut().any(|numbered| numbered.slab.is_unused()) {
+            return;
+        }
+        for mut numbered in std::mem::take(&mut self.slabs) {
+            match numbered.slab.is_unused() {
+                true => self.empty_slabs.push((numbered.slab, 0)),
+                false => self.slabs.push_back(numbered),
+            }
+        }
+    }
+
     /// Takes out an empty slab, or else the oldest.
     fn evict(&mut self) -> Option<Slab> {
         if let Some((slab, _)) = self.empty_slabs.pop() {

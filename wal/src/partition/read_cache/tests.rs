@@ -108,6 +108,17 @@ fn a_deleted_segment_and_a_lower_limit_free_memory() {
 }
 
 #[test]
+fn a_segment_that_was_deleted_during_a_read_frees_its_memory_too() {
+    let cache = cache();
+    append(&cache, 1, 0, &[100_000]);
+    let held = hit(&cache, 1, 0);
+    cache.discard(1);
+    drop(held);
+    (0..EMPTY_SLAB_CHECKS_MAX).for_each(|_| cache.set_bytes_max(LIMIT_BYTES));
+    assert_eq!(cache.bytes(), 0);
+}
+
+#[test]
 fn a_huge_batch_evicts_nothing() {
     let cache = cache();
     append(&cache, 1, 0, &[100, 5 << 20]);
