@@ -12,10 +12,10 @@ use chronik_wal::disk::{Disk, RetryOnEmfile};
 use chronik_wal::identity::Identity;
 use chronik_wal::partition::{FileCache, FileStore, PartitionIdentity, sweep_except};
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::recovery::{Recovered, recover};
+use chronik_wal::recovery::{Recovered, recover_with};
 use chronik_wal::reshard::{finish_switch, reshard};
 use chronik_wal::shard_wal::{PARTITIONS, WalConfig, WalError};
-use chronik_wal::shared_wal::{remove_shared_wal, shared_wal_path};
+use chronik_wal::shared_wal::{SharedWalContent, remove_shared_wal, shared_wal_path};
 use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
 use chronik_wal::write_cache::restore_cache;
 use rand::SeedableRng;
@@ -142,7 +142,10 @@ fn recover_and_verify(
     let store = FileStore { data_dir: setup.data_dir.join(PARTITIONS), cache: setup.files.clone() };
     let is_check_enabled = !is_planted(Bug::MissingWalIsEmpty);
     completeness::check_shard_count(disk, &setup.data_dir, identity)?;
-    let mut wals = in_parallel(params.iter(), setup.recovery_threads, |shard| recover(disk, &shard.wal))?;
+    let shared = SharedWalContent::read(disk, &params[0].wal).map_err(OpenError::from)?;
+    let mut wals =
+        in_parallel(params.iter(), setup.recovery_threads, |shard| recover_with(disk, &shard.wal, &shared))?;
+    drop(shared);
     if is_check_enabled {
         completeness::check_wals(disk, &store, identity, &mut wals)?;
     }

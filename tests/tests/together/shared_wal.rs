@@ -167,6 +167,10 @@ fn a_killed_node_needs_the_shared_wal_and_recovers_from_it_with_any_number_of_sh
         status.code() == Some(1) && log.contains("wal/shared, which had its newest writes, is missing"),
         "{log}"
     );
+    let mut corrupt = fs::read(&aside).unwrap();
+    corrupt.chunks_mut(4_096).skip(1).for_each(|block| block[20] ^= 1);
+    fs::write(node.shared_file(), corrupt).unwrap();
+    assert!(node.dump("wal/shared").contains("is torn or corrupt"));
     fs::rename(&aside, node.shared_file()).unwrap();
     node.restart_and_check();
     node.kill_with_shared_records();

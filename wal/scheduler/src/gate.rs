@@ -62,7 +62,7 @@ impl<T> Gate<T> {
         self.waiting.push(access, waiter);
     }
 
-    /// Returns how long the first in line must wait unless a piece completes, or `None` if nobody waits.
+    /// Returns how long the first queued piece must wait unless another completes, or `None` if the queue is empty.
     pub fn wait_us(&self, now_us: u64) -> Option<u64> {
         self.waiting.first()?;
         let pause_us = self.paused_until_us.saturating_sub(now_us);

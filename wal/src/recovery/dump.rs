@@ -94,7 +94,8 @@ pub fn dump_segment(
 
 /// Prints the copies in the shared WAL, by shard and in the order of their writes.
 fn dump_shared_wal(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> io::Result<()> {
-    for copy in shared_wal::read_copies(disk, path)? {
+    let (copies, invalid_positions) = shared_wal::read_copies(disk, path)?;
+    for copy in copies {
         writeln!(out, "copy for segment {} of shard {}", copy.sequence, copy.owner.shard)?;
         // The scan reads a file, so the copy becomes one in memory.
         let (memory, path, limit) = (SimDisk::new(0), Path::new("/copy"), copy.blocks.len() as u64);
@@ -105,7 +106,7 @@ fn dump_shared_wal(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn W
             print_write(&scan, (0, copy.position), wal_write, detail, out)?;
         }
     }
-    Ok(())
+    invalid_positions.iter().try_for_each(|at| writeln!(out, "the shared write at {at} is torn or corrupt"))
 }
 
 /// Prints the write that the scan has just read at the first position. The second is that in its segment.

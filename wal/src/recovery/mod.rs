@@ -38,7 +38,7 @@ use crate::entry::{EntryKind, FlushPoint, GroupState};
 use crate::frame::{BLOCK, SegmentHeader, SegmentHeaderError, SegmentInfo, WalIdentity};
 use crate::shard_wal::live_data::LiveDataTracker;
 use crate::shard_wal::{WalConfig, WalError, slot_of_name, slot_path};
-use crate::shared_wal;
+use crate::shared_wal::{self, SharedWalContent};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalSeq, WalWriteNumber};
 
 mod chain;
@@ -248,8 +248,18 @@ impl std::fmt::Debug for Slot {
 /// If the directory cannot be read, or holds segments of another owner or a newer format. Corruption is not
 /// an error: see [`Recovered::damage`].
 pub fn recover(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalError> {
+    recover_with(disk, config, &SharedWalContent::read(disk, config)?)
+}
+
+/// Like [`recover`], with a shared WAL that was read for all shards. Internal.
+#[doc(hidden)]
+pub fn recover_with(
+    disk: &dyn Disk,
+    config: &WalConfig,
+    shared: &SharedWalContent,
+) -> Result<Recovered, WalError> {
     // ORDER: reading the slots then syncs what this has added to them.
-    let shared = shared_wal::replay(disk, config)?;
+    let shared = shared_wal::replay(disk, config, shared)?;
     let slots = read_slots(disk, config)?;
     let mut recovered = chain::replay(&slots, &config.identity, (disk, &config.partitions));
     recovered.slots = slots;

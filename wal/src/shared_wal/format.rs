@@ -109,17 +109,21 @@ pub(super) struct SharedWrite<'a> {
 }
 
 impl<'a> SharedWrite<'a> {
-    /// Returns all valid writes of a file, in no particular order.
-    pub(super) fn all(header: FileHeader, file: &'a [u8]) -> impl Iterator<Item = Self> {
-        (BLOCK..file.len()).step_by(BLOCK).filter_map(move |at| Self::read(&header, &file[at..]))
+    /// Returns the position of each write in a file, with its body unless that is torn or corrupt.
+    pub(super) fn bodies(
+        file_header: FileHeader,
+        file: &'a [u8],
+    ) -> impl Iterator<Item = (usize, Option<&'a [u8]>)> {
+        (BLOCK..file.len()).step_by(BLOCK).filter_map(move |at| {
+            let (header, rest) = WriteHeader::ref_from_prefix(&file[at..])
+                .ok()
+                .filter(|(header, _)| header.id == file_header.id)?;
+            let body = rest.get(..header.body_len.get() as usize);
+            Some((at, body.filter(|body| crc32c::crc32c(body) == header.crc.get())))
+        })
     }
 
-    fn read(file_header: &FileHeader, bytes: &'a [u8]) -> Option<Self> {
-        let (header, rest) =
-            WriteHeader::ref_from_prefix(bytes).ok().filter(|(header, _)| header.id == file_header.id)?;
-        let body = rest
-            .get(..header.body_len.get() as usize)
-            .filter(|body| crc32c::crc32c(body) == header.crc.get())?;
+    pub(super) fn from_body(file_header: &FileHeader, body: &'a [u8]) -> Option<Self> {
         let (newest_writes, copies) =
             <[U64]>::ref_from_prefix_with_elems(body, file_header.shard_count.get().into()).ok()?;
         Some(Self { newest_writes, copies })

@@ -27,5 +27,6 @@ mod writer;
 pub use deferred::{DeferredWrites, SHARED_WRITE_BYTES_MAX};
 pub(crate) use format::has_magic;
 pub use format::{GUARD_SLOT, LEVEL, shared_wal_path};
+pub use replay::SharedWalContent;
 pub(crate) use replay::{read_copies, replay};
 pub use writer::{SharedOutcome, SharedWalWriter, remove_shared_wal};

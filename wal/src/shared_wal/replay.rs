@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use bytes::Bytes;
+
 use super::format::{
     CopyHeader, FILE_BYTES_MAX, FileHeader, GUARD_SLOT, LEVEL, SharedWrite, shared_wal_path,
 };
@@ -42,38 +44,69 @@ impl Replayed {
     }
 }
 
+/// The verified content of a node's shared WAL, which is read once for all shards.
+#[derive(Default)]
+pub struct SharedWalContent {
+    /// `None` if the file is missing, or its header is corrupt or does not fit its size.
+    header: Option<FileHeader>,
+    /// The bodies of the intact writes.
+    bodies: Vec<Bytes>,
+    has_unreadable_blocks: bool,
+}
+
+impl SharedWalContent {
+    /// Reads the shared WAL of the node that has this shard.
+    ///
+    /// # Errors
+    /// If a disk operation fails, or the shared WAL has a newer format.
+    pub fn read(disk: &dyn Disk, config: &WalConfig) -> Result<Self, WalError> {
+        let path = shared_wal_path(&config.directory);
+        let Content { bytes, has_unreadable_blocks } =
+            read_if_present(disk, &path, FILE_BYTES_MAX)?.unwrap_or_default();
+        let file = Bytes::from(bytes);
+        let Some(header) = FileHeader::read(&file) else { return Ok(Self::default()) };
+        if header.level.get() > LEVEL {
+            return Err(WalError::Config(format!(
+                "{} has level {} of the shared WAL, but this program supports only levels up to {LEVEL}; use a newer release",
+                path.display(),
+                header.level.get()
+            )));
+        }
+        let bodies =
+            SharedWrite::bodies(header, &file).filter_map(|(_, body)| Some(file.slice_ref(body?))).collect();
+        let header = (header.file_bytes.get() == file.len() as u64).then_some(header);
+        Ok(Self { header, bodies, has_unreadable_blocks })
+    }
+
+    fn writes(&self) -> impl Iterator<Item = SharedWrite<'_>> {
+        self.bodies.iter().filter_map(|body| SharedWrite::from_body(self.header.as_ref()?, body))
+    }
+}
+
 /// Puts the shard's copies into its segments, without syncing them.
 ///
 /// # Errors
-/// If a disk operation fails, or the shared WAL has a newer format.
-pub(crate) fn replay(disk: &dyn Disk, config: &WalConfig) -> Result<Replayed, WalError> {
-    let path = shared_wal_path(&config.directory);
+/// If a disk operation fails.
+pub(crate) fn replay(
+    disk: &dyn Disk,
+    config: &WalConfig,
+    content: &SharedWalContent,
+) -> Result<Replayed, WalError> {
     let guard =
         read_if_present(disk, &slot_path(&config.directory, GUARD_SLOT), BLOCK)?.map(|guard| guard.bytes);
-    let Content { bytes: file, has_unreadable_blocks } =
-        read_if_present(disk, &path, FILE_BYTES_MAX)?.unwrap_or_default();
-    let header = FileHeader::read(&file);
-    if let Some(level) = header.map(|header| header.level.get()).filter(|level| *level > LEVEL) {
-        return Err(WalError::Config(format!(
-            "{} has level {level} of the shared WAL, but this program supports only levels up to {LEVEL}; use a newer release",
-            path.display()
-        )));
-    }
-    let is_expected = |header: &FileHeader| {
+    let is_expected = |header: FileHeader| {
         header.directory == config.identity.directory
-            && header.file_bytes.get() == file.len() as u64
-            && SharedWrite::all(*header, &file).next().is_some()
+            && content.writes().next().is_some()
             && guard.as_deref().and_then(SegmentHeader::guard_id).is_none_or(|id| id == header.id.get())
     };
-    let Some(header) = header.filter(is_expected).filter(|_| !InternalBug::SharedWalIgnored.is_planted())
-    else {
+    if !content.header.is_some_and(is_expected) || InternalBug::SharedWalIgnored.is_planted() {
         // Without a guard, the file was being created or removed.
         let is_lost = guard.is_some() && !InternalBug::SharedWalIgnored.is_planted();
         return Ok(if is_lost { Replayed::Lost } else { Replayed::UpTo(WalWriteNumber(0)) });
-    };
+    }
     let (shard, mut newest) = (config.identity.shard.0, 0);
     let mut copies_by_slot: BTreeMap<u32, Vec<_>> = BTreeMap::new();
-    for write in SharedWrite::all(header, &file) {
+    for write in content.writes() {
         newest = newest.max(write.newest_writes.get(usize::from(shard)).map_or(0, |number| number.get()));
         for copy in write.copies().filter(|(header, _)| header.shard.get() == shard) {
             copies_by_slot.entry(copy.0.slot.get()).or_default().push(copy);
@@ -83,7 +116,7 @@ pub(crate) fn replay(disk: &dyn Disk, config: &WalConfig) -> Result<Replayed, Wa
         let path = slot_path(&config.directory, slot);
         complete_segment(disk, config, &path, &copies).map_err(WalError::io("completion", &path))?;
     }
-    Ok(if has_unreadable_blocks && guard.is_some() {
+    Ok(if content.has_unreadable_blocks && guard.is_some() {
         Replayed::Lost
     } else {
         Replayed::UpTo(WalWriteNumber(newest))
@@ -99,23 +132,31 @@ pub(crate) struct CopiedWrite {
     pub(crate) blocks: Vec<u8>,
 }
 
-/// Returns all copies in the file for a dump, by shard and in the order of their writes.
-pub(crate) fn read_copies(disk: &dyn Disk, path: &Path) -> io::Result<impl Iterator<Item = CopiedWrite>> {
+/// Returns all copies in the file for a dump, by shard and in the order of their writes, and the positions of the shared
+/// writes that are torn or corrupt.
+pub(crate) fn read_copies(
+    disk: &dyn Disk,
+    path: &Path,
+) -> io::Result<(impl Iterator<Item = CopiedWrite>, Vec<usize>)> {
     let file = read_file(disk, path, FILE_BYTES_MAX)?;
     let header = FileHeader::read(&file).filter(|header| header.level.get() <= LEVEL);
     let header = header
         .ok_or_else(|| io::Error::other("the header of the shared WAL is corrupt or has a newer level"))?;
-    let copies = SharedWrite::all(header, &file).flat_map(|write| write.copies());
+    let bodies = Vec::from_iter(SharedWrite::bodies(header, &file));
+    let invalid_positions = bodies.iter().filter(|(_, body)| body.is_none()).map(|(at, _)| *at).collect();
+    let writes = bodies.iter().filter_map(|(_, body)| SharedWrite::from_body(&header, (*body)?));
+    let copies = writes.flat_map(|write| write.copies());
     let sorted =
         BTreeMap::from_iter(copies.map(|(copy, bytes)| {
             ((copy.shard.get(), copy.sequence.get(), copy.position.get()), bytes.to_vec())
         }));
-    Ok(sorted.into_iter().map(move |((shard, sequence, position), bytes)| CopiedWrite {
+    let copies = sorted.into_iter().map(move |((shard, sequence, position), bytes)| CopiedWrite {
         owner: WalIdentity { node: NodeId(0), directory: header.directory, shard: ShardId(shard) },
         sequence: WalSeq(sequence),
         position,
         blocks: padded(&bytes),
-    }))
+    });
+    Ok((copies, invalid_positions))
 }
 
 fn padded(bytes: &[u8]) -> Vec<u8> {

@@ -35,7 +35,7 @@ pub(super) enum Producers {
     Fixed { records: u64, every_us: u64 },
     /// This many records in flight.
     Waiting(u64),
-    /// The first and the second in turn, each for this long.
+    /// The first and the second alternate, each for this long.
     Alternating(&'static [Self; 2], u64),
 }
 
