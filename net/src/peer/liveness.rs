@@ -45,6 +45,8 @@ pub struct Liveness {
     last_sent_ms: u64,
     last_tick_ms: u64,
     next_tick_ms: u64,
+    /// The connection counts as idle from this time on.
+    idle_from_ms: u64,
 }
 
 impl Liveness {
@@ -57,12 +59,18 @@ impl Liveness {
             last_sent_ms: now_ms,
             last_tick_ms: now_ms,
             next_tick_ms: now_ms,
+            idle_from_ms: now_ms + config.timeout_ms,
         }
     }
 
     /// Restarts the timeout, because data was received or this side was not reading until now.
     pub fn on_receive(&mut self, now_ms: u64) {
         self.last_received_ms = self.last_received_ms.max(now_ms);
+    }
+
+    /// Records that more than keepalives was received. The peer needs frequent keepalives then, to notice congestion.
+    pub(super) fn on_traffic(&mut self, now_ms: u64) {
+        self.idle_from_ms = now_ms + self.config.timeout_ms;
     }
 
     /// Records that data was sent.
@@ -92,8 +100,10 @@ impl Liveness {
             return LivenessAction::Silent;
         }
         // If nothing was sent since the last tick, waiting for the next tick would leave a gap of two
-        // intervals.
-        if self.last_sent_ms <= previous_tick_ms {
+        // intervals, which only an idle connection may do.
+        let may_wait = now_ms >= self.idle_from_ms
+            && now_ms.saturating_sub(self.last_sent_ms) < self.config.keepalive_ms * 5 / 4;
+        if self.last_sent_ms <= previous_tick_ms && !may_wait {
             LivenessAction::Keepalive
         } else {
             LivenessAction::Nothing
@@ -159,6 +169,24 @@ mod tests {
             }
         });
         assert!((1..=400).contains(&keepalives), "{keepalives}");
+    }
+
+    #[test]
+    fn a_connection_that_receives_only_keepalives_sends_half_as_many() {
+        for (has_traffic, gap_ms) in [(true, 100), (false, 200)] {
+            let (mut liveness, mut sent_ms) = (Liveness::new(CONFIG, 0), Vec::new());
+            tick_until_timeout(&mut liveness, 0, |liveness, now_ms, action| {
+                liveness.on_receive(now_ms);
+                if has_traffic {
+                    liveness.on_traffic(now_ms);
+                }
+                if action == LivenessAction::Keepalive {
+                    liveness.on_send(now_ms);
+                    sent_ms.push(now_ms);
+                }
+            });
+            assert!(sent_ms[5..].windows(2).all(|pair| pair[1] - pair[0] == gap_ms), "{sent_ms:?}");
+        }
     }
 
     #[test]

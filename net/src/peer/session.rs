@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_lite::future::{or, poll_fn};
 
 use super::congestion::{CongestionMonitor, NodeCongestion};
-use super::frame::{CONTROL_VERSION, Decoder, Encoder, Frame};
+use super::frame::{CONTROL_VERSION, Decoder, Encoder, Frame, HEADER_BYTES};
 use super::handshake::{KIND_KEEPALIVE, KIND_PROBE, Rejection};
 use super::liveness::{Liveness, LivenessAction};
 use super::registry::Claim;
@@ -28,6 +28,9 @@ use crate::rt::executor::{sleep, yield_now};
 use crate::rt::scratch::Scratch;
 use crate::rt::transport::{BYTES_PER_YIELD, SendOutcome, Transport};
 use crate::rt::writev::OutQueue;
+
+/// A read of more bytes than this has more than a few keepalives.
+const KEEPALIVES_BYTES_MAX: usize = 4 * HEADER_BYTES;
 
 /// The state of one connection, shared by its sending, receiving and timeout futures.
 pub(super) struct Session {
@@ -205,6 +208,9 @@ impl Session {
             congestion.publish(node, now_ms);
         }
         self.liveness.borrow_mut().on_receive(now_ms);
+        if count > KEEPALIVES_BYTES_MAX {
+            self.liveness.borrow_mut().on_traffic(now_ms);
+        }
         if !within_frame {
             self.partial_frame_since_ms.set(None);
         } else if frame_ended || self.partial_frame_since_ms.get().is_none() {
