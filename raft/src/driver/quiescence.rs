@@ -7,8 +7,8 @@
 //!   leader                                                follower
 //!   a quorum has the whole log, and
 //!   all entries are applied
-//!     ── heartbeat: offer to quiesce, round r, commit c ──▶  if its log ends at c and is durable
-//!     ◀── response: quiescent, round r ─────────────────────  and applied, it becomes quiescent
+//!     ── heartbeat: offer to quiesce, round r, commit c ──▶  if its log ends at c and is durable,
+//!     ◀── response: quiescent, round r ─────────────────────  it becomes quiescent
 //!   once a quorum is quiescent, so is the leader
 //! ```
 //!
@@ -27,8 +27,8 @@
 //!   is not. It then wakes on the leader's next message that is not an offer.
 //! - *An acceptance arrives late.* The leader ignores acceptances of other rounds than the current one.
 //!   Within one round the leader sends nothing that wakes a follower.
-//! - *A follower's log differs* (it has entries of an old term, or unapplied commits or configuration
-//!   changes). The follower does not accept the offer, and becomes a straggler.
+//! - *A follower's log differs* (it has entries of an old term, or more to apply than a few
+//!   batches). The follower does not accept the offer, and becomes a straggler.
 //! - *A quiescent leader is deposed.* Only a quorum can do that, and each member of that quorum must first
 //!   have lost its connection to the old leader. The new leader keeps sending messages to the old leader
 //!   until the old leader responds. Until then the old leader is harmless. Its proposals cannot commit, and

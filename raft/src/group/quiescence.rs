@@ -1,11 +1,15 @@
 //! The conditions under which a leader and its followers may become quiescent. `driver/quiescence.rs` describes the
 //! protocol.
 
-use chronik_wal::types::PeerId;
+use chronik_wal::entry::EntryKind;
+use chronik_wal::types::{PeerId, RaftIndex};
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 use super::Group;
+
+/// A producer's requests in flight. A follower that accepts an offer to quiesce may have this many batches left to apply.
+const UNAPPLIED_BATCHES_MAX: u64 = 5;
 
 /// Quiescence state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +34,11 @@ impl Group {
     /// Counts a leader's idle ticks, and starts offering to quiesce after `quiesce_after_ticks` of them.
     pub(crate) fn consider_quiescing(&mut self, quiesce_after_ticks: usize) {
         if !self.is_idle_leader() {
-            self.quiescence = Quiescence::AWAKE;
+            // After a lone proposal, the offer only waits for its commit.
+            if !matches!(self.quiescence, Quiescence::Awake { idle_ticks } if idle_ticks >= quiesce_after_ticks)
+            {
+                self.quiescence = Quiescence::AWAKE;
+            }
             return;
         }
         if let Quiescence::Awake { idle_ticks } = &mut self.quiescence {
@@ -81,7 +89,8 @@ impl Group {
     }
 
     /// Returns whether this follower is idle and has its leader's whole log. `commit` is the commit index in
-    /// the leader's offer to quiesce, which is also the end of the leader's log.
+    /// the leader's offer to quiesce, which is also the end of the leader's log. Batches that the offer itself has committed
+    /// are applied in the same step, so they do not count.
     pub(crate) fn is_idle_follower(&self, leader: PeerId, term: u64, commit: u64) -> bool {
         let raft = &self.node.raft;
         raft.state == StateRole::Follower
@@ -89,11 +98,27 @@ impl Group {
             && raft.leader_id == leader.0
             && raft.raft_log.committed == commit
             && self.scheduled_election.is_none()
-            && self.is_fully_applied()
+            && self.is_settled()
+            && self.lacks_only_a_few_batches()
     }
 
-    /// Returns whether the whole log is durable, committed and applied, and nothing is pending.
+    /// Returns whether the entries that are not applied yet are only a few batches, if any.
+    fn lacks_only_a_few_batches(&self) -> bool {
+        let log = &self.node.raft.raft_log;
+        let is_batch = |index| {
+            self.storage().tail.entry(RaftIndex(index)).is_some_and(|entry| entry.kind == EntryKind::Batch)
+        };
+        log.committed <= log.applied + UNAPPLIED_BATCHES_MAX
+            && (log.applied + 1..=log.committed).all(is_batch)
+    }
+
     fn is_fully_applied(&self) -> bool {
+        let log = &self.node.raft.raft_log;
+        self.is_settled() && log.applied == log.last_index() && self.applied.0 == log.applied
+    }
+
+    /// Returns whether the whole log is durable and committed, and nothing is pending.
+    fn is_settled(&self) -> bool {
         let log = &self.node.raft.raft_log;
         let last = log.last_index();
         let is_joint = !self.storage().configuration.get_voters_outgoing().is_empty();
@@ -101,8 +126,6 @@ impl Group {
             self.unpersisted_snapshot_write.is_some() || self.unpersisted_conf_change.is_some();
         log.committed == last
             && log.persisted == last
-            && log.applied == last
-            && self.applied.0 == last
             && self.pending_proposals.is_empty()
             && self.unpersisted.is_empty()
             && self.pending_compaction.is_none()

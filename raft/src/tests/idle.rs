@@ -39,6 +39,26 @@ fn idle_cluster_neither_ticks_nor_sends() {
     }
 }
 
+/// Each follower gets the append and one heartbeat, and responds to both. The network repeats and delays some messages.
+#[test]
+fn a_lone_proposal_usually_costs_eight_messages() {
+    let mut counts = Vec::from_iter((0..41).map(|seed| {
+        let (mut cluster, group) = (quiescent_cluster(seed), GROUPS[0]);
+        let leader = cluster.leader_of(group).unwrap();
+        let (sent, driver) = (cluster.messages_sent, &mut cluster.nodes[leader].driver);
+        driver.set_broadcast_commit(group, false);
+        let (base, term) =
+            (driver.log_end_offset(group).unwrap().0, driver.leadership(group).unwrap().term());
+        let data = batch_bytes(base, term.leader_epoch().0, 1, 30);
+        driver.propose(group, Proposal { kind: EntryKind::Batch, data }).unwrap();
+        (0..300).for_each(|_| cluster.step());
+        assert_eq!(cluster.awake_members(group), [], "seed {seed}");
+        cluster.messages_sent - sent
+    }));
+    counts.sort_unstable();
+    assert!(counts[counts.len() / 2] <= 8, "{counts:?}");
+}
+
 /// Measures the time until a new leader serves. On average a WAL write takes 13 ms and a message takes 3.5
 /// ms.
 #[test]

@@ -241,6 +241,15 @@ fn follower_accepts_an_offer_to_quiesce() {
 }
 
 #[test]
+fn follower_accepts_the_offer_that_commits_its_last_batch_and_still_applies_it() {
+    let mut replica = Replica::follower();
+    replica.step(quiesce_offer(2, 1)).unwrap();
+    replica.run_step();
+    assert!(replica.driver.is_quiescent(GROUP));
+    assert_eq!(replica.driver.applied(GROUP), Some(RaftIndex(2)));
+}
+
+#[test]
 fn follower_whose_log_differs_does_not_become_quiescent() {
     // The follower has an entry above the offer's commit index, because the append overtook the offer.
     let mut replica = follower();
@@ -253,13 +262,17 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
         replica.out.heartbeats.iter().all(|outgoing| !outgoing.message.reject),
         "the offer is not accepted"
     );
-    // The offer itself commits an entry, which is not applied yet.
-    let mut replica = Replica::follower();
-    replica.step(quiesce_offer(2, 1)).unwrap();
+    // The offer itself commits more than a few batches, which are not applied yet.
+    let mut replica = follower();
+    replica
+        .step(append(2, 3, Vec::from_iter((3..10).map(|index| entry(index, 3, index as i64 - 1)))))
+        .unwrap();
+    replica.run_step();
+    replica.step(quiesce_offer(9, 1)).unwrap();
     assert!(!replica.driver.is_quiescent(GROUP));
     replica.run_step();
-    replica.step(quiesce_offer(2, 1)).unwrap();
-    assert!(replica.driver.is_quiescent(GROUP), "the offer is accepted once the entry is applied");
+    replica.step(quiesce_offer(9, 1)).unwrap();
+    assert!(replica.driver.is_quiescent(GROUP), "the offer is accepted once the entries are applied");
     // An offer of an old term.
     let mut replica = follower();
     let mut old = quiesce_offer(2, 1);
