@@ -15,6 +15,9 @@ use crate::group::Group;
 /// shard step.
 const EVICTIONS_PER_CALL_MAX: usize = 256;
 
+/// Time for which a released entry may use the whole budget of the tails. Most consumers and followers have it by then.
+const RECENT_RELEASE_MS: u64 = 1_000;
+
 impl Driver {
     /// Supplies the entries for an [`super::EntryFetch`]. They must be contiguous and start at the request's
     /// `low` index. An empty list means that they could not be read. raft-rs then requests them again at the
@@ -51,7 +54,7 @@ impl Driver {
         group.flushed_index = up_to;
         group.advance_applied();
         let id = group.id;
-        self.eviction_queue.push_back((id, up_to));
+        self.eviction_queue.push_back((id, up_to, self.now_ms));
         self.evict();
     }
 
@@ -97,13 +100,24 @@ impl Driver {
         self.update_memory_usage(slot);
     }
 
+    /// Lets the tails use their whole budget only for entries that were released a moment ago. The tails of a node's shards
+    /// then grow with its traffic, and not with their number. Internal.
+    #[doc(hidden)]
+    pub fn share_tail_budget(&mut self, shard_count: u16) {
+        self.lasting_tail_bytes = self.config.tail_budget_bytes / usize::from(shard_count.max(1));
+    }
+
     /// Evicts released entries, in the order of their release, until the tails fit their budget.
     pub(super) fn evict(&mut self) {
         for _ in 0..EVICTIONS_PER_CALL_MAX {
-            if self.tail_bytes <= self.config.tail_budget_bytes {
+            let Some((id, up_to, released_ms)) = self.eviction_queue.front().copied() else { return };
+            let is_old = released_ms + RECENT_RELEASE_MS <= self.now_ms;
+            if self.tail_bytes <= self.config.tail_budget_bytes
+                && (!is_old || self.tail_bytes <= self.lasting_tail_bytes)
+            {
                 return;
             }
-            let Some((id, up_to)) = self.eviction_queue.pop_front() else { return };
+            self.eviction_queue.pop_front();
             let Some(slot) = self.slot_of(id) else { continue };
             let group = self.group_at(slot);
             let released_index = group.storage().tail.released();
@@ -123,7 +137,7 @@ impl Driver {
         group.advance_applied();
         let (id, released_index) = (group.id, group.storage().tail.released());
         let evictable_index = group.deferred_eviction_index.take_if(|up_to| *up_to <= released_index);
-        self.eviction_queue.extend(evictable_index.map(|up_to| (id, up_to)));
+        self.eviction_queue.extend(evictable_index.map(|up_to| (id, up_to, self.now_ms)));
     }
 }
 

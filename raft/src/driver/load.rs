@@ -166,7 +166,7 @@ impl Driver {
         let Some(group) = self.take_group(id) else { return Ok(false) };
         let (applied, commit, flushed) = (group.applied, group.commit(), group.flushed_index);
         let term = term.max(Term(group.node.raft.term + 1));
-        self.eviction_queue.extend(group.deferred_eviction_index.map(|up_to| (id, up_to)));
+        self.eviction_queue.extend(group.deferred_eviction_index.map(|up_to| (id, up_to, self.now_ms)));
         let GroupStorage { tail, term_runs, state, .. } = group.node.raft.r.raft_log.store;
         let configuration = ConfState::from((vec![peer.0], Vec::new()));
         let state = GroupState {

@@ -142,8 +142,10 @@ pub struct Driver {
     awaited_wal_writes: VecDeque<(WalWriteNumber, RaftGroupId)>,
     /// Messages that were waiting for a WAL write and can be sent, because that write is durable.
     sendable_messages: Vec<Outgoing>,
-    /// Groups and the index up to which their entries may be evicted, oldest first.
-    eviction_queue: VecDeque<(RaftGroupId, RaftIndex)>,
+    /// Groups, the index up to which their entries may be evicted, and the time since when, oldest first.
+    eviction_queue: VecDeque<(RaftGroupId, RaftIndex, u64)>,
+    /// The tails keep this much however old it is.
+    lasting_tail_bytes: usize,
     tail_bytes: usize,
     /// The part of `tail_bytes` that belongs to groups led by this node.
     leader_tail_bytes: usize,
@@ -192,6 +194,7 @@ impl Driver {
             awaited_wal_writes: VecDeque::new(),
             sendable_messages: Vec::new(),
             eviction_queue: VecDeque::new(),
+            lasting_tail_bytes: usize::MAX,
             tail_bytes: 0,
             leader_tail_bytes: 0,
             uncommitted_bytes: 0,

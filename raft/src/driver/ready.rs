@@ -197,7 +197,7 @@ impl Driver {
         wal.put_state(id, &group.storage().state);
         out.compacted.push(Compacted { group: id, log_start, turn: wal.filling_turn() });
         self.counters.states_written += 1;
-        self.eviction_queue.push_back((id, log_start.index));
+        self.eviction_queue.push_back((id, log_start.index, self.now_ms));
     }
 
     fn report_leadership(&mut self, slot: usize, out: &mut DriverOutput) {

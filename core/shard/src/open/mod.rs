@@ -192,7 +192,7 @@ impl Shard {
     fn empty(params: &ShardParams, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
         let timing = params.limits.timing;
         let tick_ms = timing.heartbeat_interval_ms / 2;
-        let driver = Driver::new(DriverConfig {
+        let mut driver = Driver::new(DriverConfig {
             tick_ms,
             heartbeat_ticks: 2,
             election_ticks: (timing.election_timeout_ms / tick_ms) as usize,
@@ -202,6 +202,7 @@ impl Shard {
             uncommitted_bytes_max: 1 << 40,
             ..DriverConfig::default()
         });
+        driver.share_tail_budget(params.shard_count);
         let keys = snapshot.topics.values().flat_map(|topic| {
             (0..).zip(&topic.partitions).map(|(index, view)| (view.group, PartitionKey(topic.id, index)))
         });

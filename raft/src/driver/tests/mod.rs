@@ -371,6 +371,26 @@ fn tail_stays_within_its_budget_and_evicts_only_released_entries() {
 }
 
 #[test]
+fn one_of_several_shards_uses_the_whole_budget_only_for_recently_released_entries() {
+    for (shard_count, lasting_bytes) in [(1, 15_000..=20_000), (4, 2_500..=5_000)] {
+        let mut shard = Shard::new();
+        shard.driver = Driver::new(DriverConfig { tail_budget_bytes: 20_000, ..DriverConfig::default() });
+        shard.driver.share_tail_budget(shard_count);
+        shard.create(GROUP);
+        shard.run_until_idle();
+        for _ in 0..200 {
+            let (index, _) = shard.propose(1).unwrap();
+            shard.run_until_idle();
+            shard.driver.release(GROUP, index);
+        }
+        assert!((15_000..=20_000).contains(&shard.driver.tail_bytes()));
+        shard.driver.tick(60_000);
+        (0..10).for_each(|_| shard.run_until_idle());
+        assert!(lasting_bytes.contains(&shard.driver.tail_bytes()), "{}", shard.driver.tail_bytes());
+    }
+}
+
+#[test]
 fn broken_recovered_state_is_an_error_that_names_the_group() {
     let mut shard = Shard::with_group();
     for _ in 0..3 {
