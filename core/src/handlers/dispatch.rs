@@ -144,7 +144,7 @@ pub fn dispatch(
     };
     let response = match request {
         Request::Produce(mut request) => {
-            let header = produce::detach_from_frame(header, &mut request, bytes);
+            let header = produce::detach_from_frame(&context.router, header, &mut request, bytes);
             let on_complete = on_complete();
             let counted = Box::new(move |outcome| {
                 end_request();

@@ -56,9 +56,8 @@ const IDLE_WAIT_MS: u64 = 1000;
 /// Interval over which a shard's load is measured. The interval is longer while the shard is idle.
 const LOAD_INTERVAL_MS: u64 = 500;
 
-/// Minimum interval between reads of the thread's CPU time, because each read is a system call. A pause lasts
-/// much longer than this interval, so the last reading is still accurate enough to determine the cause of a
-/// pause.
+/// The thread's CPU time is read again once it has been awake for this long, because each read is a system call. A pause
+/// lasts much longer, so the last reading is still accurate enough to determine its cause.
 const CPU_TIME_READ_INTERVAL_MS: u64 = PAUSE_MS / 4;
 
 /// Interval at which a stopped shard checks whether the other shards' connections are closed.
@@ -201,8 +200,9 @@ impl Pump {
             // Read the clocks once at the start of a step and once at its end: on some machines each read is
             // a system call.
             let step_start = now();
-            if step_start.mono_ms > cpu_read_at_ms + CPU_TIME_READ_INTERVAL_MS {
-                (cpu_read_at_ms, cpu_before_ns) = (step_start.mono_ms, clock::thread_cpu_ns());
+            let awake_ms = step_start.mono_ms.saturating_sub(clock::shard_slept_ms());
+            if awake_ms > cpu_read_at_ms + CPU_TIME_READ_INTERVAL_MS {
+                (cpu_read_at_ms, cpu_before_ns) = (awake_ms, clock::thread_cpu_ns());
             }
             let visits_before = self.shard.borrow().driver().counters().visits;
             let handled = self.handle_inbox(step_start);

@@ -19,6 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use bytes::BytesMut;
 use chronik_net::rt::event::{Event as Wake, OneShotReceiver, oneshot};
 use chronik_net::rt::mailbox::{Outbox, Sender};
 use chronik_wal::identity::shard_of;
@@ -36,6 +37,9 @@ const INBOX_MAX: usize = 8_192;
 
 /// Maximum number of messages in one batch to another shard.
 const MESSAGES_PER_BATCH: usize = 32;
+
+/// A produced batch below this size is copied by the shard that owns its partition, and not by that of its connection.
+const OWNER_COPY_BYTES_MAX: usize = 4 << 10;
 
 /// An item in the queue of a shard's pump.
 #[derive(Debug)]
@@ -253,9 +257,22 @@ impl Router {
     /// Delivers a message addressed to this shard.
     pub(crate) fn deliver(&self, message: Message) {
         match message {
-            Message::Event(event) => self.push_inbound(Inbound::Event(event)),
+            Message::Event(mut event) => {
+                if let Event::Request { request: Request::Produce(slice), .. } = &mut event {
+                    for item in slice.items.iter_mut().filter(|item| self.owner_copies(item.records.len())) {
+                        item.records = BytesMut::from(&item.records[..]);
+                    }
+                }
+                self.push_inbound(Inbound::Event(event));
+            }
             Message::Reply { id, reply } => self.deliver_reply(id, reply),
         }
+    }
+
+    /// Returns whether a produced batch of this size gets its own memory when it is delivered. One thread then allocates and
+    /// frees that memory, and needs no lock of another thread's heap.
+    pub(crate) fn owner_copies(&self, batch_bytes: usize) -> bool {
+        self.has_other_shards() && batch_bytes < OWNER_COPY_BYTES_MAX
     }
 
     /// Returns whether `shard` can accept more messages from other nodes. Messages between shards of this

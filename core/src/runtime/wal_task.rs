@@ -106,6 +106,7 @@ impl WalTask {
             }
             sleep(WRITE_RETRY_DELAY).await;
             started_us = now_us();
+            prioritize_writes(started_us / 1_000);
         }
         now_us() - started_us
     }

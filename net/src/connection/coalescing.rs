@@ -83,7 +83,7 @@ impl Pause {
 mod tests {
     use super::*;
 
-    /// A client, as the bytes that it has sent so many microseconds after a dispatch whose responses took the given time.
+    /// A client, as a function from the time since a dispatch, and the time that its responses took, to the bytes sent since.
     type Client = fn(u64, u64) -> u64;
 
     /// Returns the share of pauses that begin, the longest one, and the mean time from the responses to the end of a pause.

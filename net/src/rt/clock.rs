@@ -49,6 +49,13 @@ pub fn thread_cpu_ns() -> u64 {
     nanoseconds(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
+/// Returns how long the calling shard is known to have slept, which needs no system call. On glommio it is 0. Internal.
+#[doc(hidden)]
+#[must_use]
+pub fn shard_slept_ms() -> u64 {
+    super::event_loop::slept_ns().unwrap_or(0) / 1_000_000
+}
+
 /// CPU time that all threads of the process have used, in nanoseconds.
 #[must_use]
 pub fn process_cpu_ns() -> u64 {

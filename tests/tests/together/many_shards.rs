@@ -75,7 +75,7 @@ fn in_memory_and_in_files(broker: &mut Broker, check: impl Fn(&Broker, &mut Conn
 }
 
 #[test]
-fn a_session_reads_each_record_of_a_backlog_once_and_its_partitions_in_turn() {
+fn a_session_reads_each_record_of_a_backlog_once_and_rotates_its_partitions() {
     let _machine = lock::machine_shared();
     let mut broker = start("shared-fetch-limit", Options::default());
     fill(&broker, 8, 10_000);

@@ -27,7 +27,7 @@ use crate::handlers::dispatch::{CompletionCallback, Outcome, frame, frame_or_clo
 use crate::handlers::gather::slice_for;
 use crate::handlers::quotas::QuotaMeter;
 use crate::metadata::snapshot::Snapshot;
-use crate::runtime::router::LocalSnapshot;
+use crate::runtime::router::{LocalSnapshot, Router};
 use crate::shard::message::{
     Acks, HeaderTrust, ProduceItem, ProduceOutcome, ProduceSlice, ProduceTransaction, Reply, Request,
 };
@@ -93,16 +93,18 @@ fn may_keep_frame(batch_bytes: usize, frame_bytes: usize) -> bool {
     frame_bytes.saturating_sub(batch_bytes) <= slack_max.max(FRAME_SLACK_BYTES)
 }
 
-/// Gives each batch its own memory, unless it is most of the frame. A partition keeps its newest batches in memory and
+/// Gives each batch its own memory, unless it is most of the frame or its shard does that. A partition keeps its newest batches in memory and
 /// counts only their lengths, so a small batch of a quiet partition would keep a large request alive for long.
 pub(crate) fn detach_from_frame(
+    router: &Router,
     mut header: RequestHeader,
     request: &mut ProduceRequest,
     frame_bytes: usize,
 ) -> RequestHeader {
     let mut keeps_frame = false;
     let partitions = request.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-    for records in partitions.filter_map(|partition| partition.records.as_mut()) {
+    let batches = partitions.filter_map(|partition| partition.records.as_mut());
+    for records in batches.filter(|records| !router.owner_copies(records.len())) {
         match may_keep_frame(records.len(), frame_bytes) {
             true => keeps_frame = true,
             false => *records = BytesMut::from(&records[..]),

@@ -53,6 +53,8 @@ const ITERATIONS_PER_SYSCALL: u32 = 8;
 /// Maximum time for which a busy loop skips its system call. Until the next call, the loop does not notice
 /// new data on a drained socket, and that data may be the followers' replies to their leader.
 const NS_PER_SYSCALL: u64 = 1_000_000;
+/// The part of a blocking system call that may have been work instead of sleep.
+const SYSCALL_WORK_NS: u64 = 50_000;
 /// Timeout of each wait for outstanding completions when the loop exits, and the maximum number of such
 /// waits.
 const EXIT_WAIT: Duration = Duration::from_millis(100);
@@ -72,6 +74,7 @@ pub(super) struct EventLoop {
     iterations_since_syscall: Cell<u32>,
     last_syscall_ns: Cell<u64>,
     max_timer_delay_ns: Cell<u64>,
+    slept_ns: Cell<u64>,
 }
 
 thread_local! {
@@ -96,6 +99,11 @@ pub(super) fn is_on_epoll() -> Option<bool> {
 /// Returns the maximum delay with which a timer of this thread has fired, in nanoseconds.
 pub(super) fn max_timer_delay_ns() -> Option<u64> {
     with_current(|event_loop| event_loop.max_timer_delay_ns.get())
+}
+
+/// Returns how long this thread's loop has slept so far, at least.
+pub(super) fn slept_ns() -> Option<u64> {
+    with_current(|event_loop| event_loop.slept_ns.get())
 }
 
 /// The resources for a thread's loop, created in advance so that a failure can be reported.
@@ -125,6 +133,7 @@ impl PreparedLoop {
             iterations_since_syscall: Cell::new(0),
             last_syscall_ns: Cell::new(0),
             max_timer_delay_ns: Cell::new(0),
+            slept_ns: Cell::new(0),
         });
         CURRENT.set(Some(event_loop.clone()));
         let is_finished = Rc::new(Cell::new(false));
@@ -175,6 +184,10 @@ impl EventLoop {
             false => Wait::NoSyscall,
         };
         self.enter(wait);
+        if matches!(wait, Wait::Blocking(_)) {
+            let slept_ns = (self.last_syscall_ns.get() - now_ns).saturating_sub(SYSCALL_WORK_NS);
+            self.slept_ns.set(self.slept_ns.get() + slept_ns);
+        }
     }
 
     /// Wakes the timers that are due; returns the time until the next one.
