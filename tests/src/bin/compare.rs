@@ -36,7 +36,7 @@ struct Arguments {
         value_parser = PossibleValuesParser::new(load_names()))]
     loads: Vec<String>,
     /// Instead of comparing with Kafka, count what fixed loads cost chronik with each number of --shards. Needs root.
-    /// --only selects one load: java, small, tail-1, tail-10, large, tls, lag, backlog or compaction.
+    /// --only selects one load: java, small, tail-1, tail-10, large, tls, lag, backlog, cached, idle or compaction.
     #[arg(long, group = "compared")]
     cost: bool,
     /// Numbers of shards for --cost, separated by commas.

@@ -38,7 +38,8 @@ fn each_load_of_the_cost_benchmark_moves_its_records() {
             "java" => received > 5.0 && sent > 5.0 && figure(&table, "end-to-end p99, ms") > 0.0,
             "small" => received > 2.5 && sent == 0.0,
             "tail-10" => received > 2.5 && (9.9..10.1).contains(&(sent / received)),
-            "lag" | "backlog" => received == 0.0 && (33.0..35.0).contains(&sent),
+            "idle" => received == 0.0 && sent == 0.0,
+            "lag" | "backlog" | "cached" => received == 0.0 && (33.0..35.0).contains(&sent),
             "compaction" => received == 0.0 && figure(&table, "written to disk, MB") > 1.0,
             _ => received > 2.5 && (0.99..1.01).contains(&(sent / received)),
         };

@@ -23,7 +23,7 @@ const fn load(name: &'static str, title: &'static str, run: fn(&Nodes, &CostPlan
     Load { name, title, uses_tls: false, run }
 }
 
-pub(super) const LOADS: [Load; 9] = [
+pub(super) const LOADS: [Load; 11] = [
     load(JAVA, "Java producer and consumer, 10,000 keyed records of 1 KiB per second", java_clients),
     load("small", "10,000 keyed records of 256 B per second", |nodes, plan| at_tail(nodes, plan, 0)),
     load("tail-1", "small records, and 1 group at the tail", |nodes, plan| at_tail(nodes, plan, 1)),
@@ -34,11 +34,18 @@ pub(super) const LOADS: [Load; 9] = [
         catch_up(nodes, plan.backlog_bytes.min(MEMORY_BYTES / 10), 0)
     }),
     load("backlog", "the second consumer of a backlog", |nodes, plan| catch_up(nodes, plan.backlog_bytes, 1)),
+    load("cached", "the fifth consumer of a backlog, from the page cache", |nodes, plan| {
+        catch_up(nodes, plan.backlog_bytes, 4)
+    }),
+    load(IDLE, "no clients", idle),
     load("compaction", "compaction of a partition that has each key twice", compaction),
 ];
 
 /// The load that needs the Java toolchain.
 pub(super) const JAVA: &str = "java";
+
+/// The load that shows the fixed cost of a shard.
+pub(super) const IDLE: &str = "idle";
 
 /// After this many bytes, a shard's WAL and its cache of recent records have their final size.
 const WARM_UP_SHARD_BYTES: u64 = 320 << 20;
@@ -49,6 +56,9 @@ const LARGE: &str = "-t t --client native -c 4000 -s 1024 --linger-ms 10 --batch
 
 /// Compaction has ended once it has read nothing for this long. Its rounds are about a second apart.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
+
+/// By this time after a small load, its records are in the partition files and its Raft groups are quiescent.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 fn create_topic(nodes: &Nodes, partitions: i32, configs: &[(&str, &str)]) {
     let replicas = nodes.iter().len();
@@ -102,8 +112,18 @@ fn java_clients(nodes: &Nodes, plan: &CostPlan) -> Counters {
     cost_between(readings, ["/delivered/0", "/delivered/1"].map(|pointer| number_at(&report, pointer)))
 }
 
-fn large_batches(nodes: &Nodes, plan: &CostPlan) -> Counters {
+fn idle(nodes: &Nodes, plan: &CostPlan) -> Counters {
     create_topic(nodes, PARTITIONS, &[]);
+    nodes.bench(&format!("{SMALL} -n 1000"));
+    std::thread::sleep(SETTLING_TIME);
+    cost_of(nodes, || std::thread::sleep(plan.load_duration))
+}
+
+fn large_batches(nodes: &Nodes, plan: &CostPlan) -> Counters {
+    // Each node leads a part of the topic, and fills its read cache with that.
+    let bytes = plan.backlog_bytes.min(MEMORY_BYTES / 8 * nodes.iter().len() as u64);
+    create_topic(nodes, PARTITIONS, &[]);
+    nodes.bench(&format!("{LARGE} -n {} -d 1h", bytes / 1_024));
     cost_of(nodes, || nodes.bench(&format!("{LARGE} -m end-to-end {}", at_rate(plan, 20_000))))
 }
 

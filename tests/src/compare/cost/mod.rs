@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use self::counters::{COUNTERS, CPU_TIME, Counters};
-use self::loads::{JAVA, LOADS, Load};
+use self::loads::{IDLE, JAVA, LOADS, Load};
 use self::nodes::Nodes;
 use super::chart::{COST, Chart};
 use super::side::SystemKind;
@@ -74,7 +74,9 @@ pub fn execute(plan: &CostPlan, mut log_progress: impl FnMut(&str)) -> Table {
             }
         }
         text += &rows(load.title, &runs);
-        add_line(&mut table.chart, load.name, &plan.shard_counts, &runs);
+        if load.name != IDLE {
+            add_line(&mut table.chart, load.name, &plan.shard_counts, &runs);
+        }
     }
     table.add_note(text);
     table
