@@ -94,6 +94,11 @@ pub struct HandlerContext {
 const MOVE_TARGET_LOAD_MAX_PERMILLE: u64 = 700;
 
 impl HandlerContext {
+    /// Returns the broker config `produce.coalescing.ms`.
+    pub(super) fn coalescing_ms(&self) -> u64 {
+        self.own_shard.upgrade().map_or(0, |shard| shard.borrow().io_config().coalescing_ms)
+    }
+
     /// Returns whether the load of `shard` is low enough for one more connection.
     pub(super) fn can_accept_connection(&self, shard: ShardId) -> bool {
         let metrics = self.of_all.get(usize::from(shard.0));

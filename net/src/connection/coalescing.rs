@@ -6,21 +6,17 @@
 
 use std::time::Duration;
 
+use crate::rt::skips::Skips;
+
 /// A pause has this many steps after the responses, and at most as many before. A burst of requests spans fewer.
 const STEPS: u32 = 3;
 
 /// Requests of this size together are worth dispatching, however many shards they wake.
 const BYTES_MAX: u64 = 128 << 10;
 
-/// Limit of the number of pauses that are skipped after a useless one.
-const SKIPS_MAX: u32 = 1_024;
-
 /// One connection's record of its pauses.
 #[derive(Debug, Default)]
-pub(super) struct Coalescing {
-    skips_left: u32,
-    next_skips: u32,
-}
+pub(super) struct Coalescing(Skips);
 
 /// A pause in progress.
 #[derive(Debug)]
@@ -39,10 +35,8 @@ pub(super) struct Pause {
 impl Coalescing {
     /// Begins a pause that the service has asked for, unless it is skipped. The socket must be empty.
     pub(super) fn begin(&mut self, duration: Duration) -> Option<Pause> {
-        let is_skipped = self.skips_left > 0;
-        self.skips_left = self.skips_left.saturating_sub(1);
         let step = duration / STEPS;
-        (!is_skipped).then_some(Pause {
+        self.0.should_try().then_some(Pause {
             step,
             unread_bytes: 0,
             was_waiting: true,
@@ -54,12 +48,7 @@ impl Coalescing {
 
     /// Records a pause that has ended.
     pub(super) fn end(&mut self, pause: &Pause) {
-        *self = match pause.growing_steps >= STEPS {
-            true => Self::default(),
-            false => {
-                Self { skips_left: self.next_skips, next_skips: (self.next_skips * 2).clamp(1, SKIPS_MAX) }
-            }
-        };
+        self.0.record(pause.growing_steps >= STEPS);
     }
 }
 

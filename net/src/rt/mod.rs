@@ -25,6 +25,8 @@ pub mod preflight;
 mod registered;
 pub(crate) mod scratch;
 pub mod signal;
+#[doc(hidden)]
+pub mod skips;
 pub(crate) mod socket;
 pub mod transport;
 pub mod wakeup_timer;

@@ -85,6 +85,12 @@ impl ChangeNotifications {
         Some((group, appended))
     }
 
+    /// Returns the number of marks that wait to be taken. Internal.
+    #[doc(hidden)]
+    pub fn mark_count(&self) -> usize {
+        self.changed.len()
+    }
+
     /// Sets whether marks should carry batches. Internal.
     #[doc(hidden)]
     pub fn set_wants_batches(&self, wants_batches: bool) {

@@ -170,8 +170,7 @@ pub fn start(
     let slices = pending.split_by_shard(request, &mut authorizer);
     connection.record_owners(&context.router, slices.iter().map(|(shard, _)| *shard));
     if slices.len() >= COALESCED_SHARDS_MIN {
-        connection.coalescing_ms =
-            context.own_shard.upgrade().map_or(0, |shard| shard.borrow().io_config().coalescing_ms);
+        connection.coalescing_ms = context.coalescing_ms();
     }
     pending.pending_replies = slices.len();
     if pending.pending_replies == 0 {

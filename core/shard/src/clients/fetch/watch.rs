@@ -136,6 +136,13 @@ impl FetchWatch {
         tags
     }
 
+    /// Returns the number of marks that [`Self::take_changed`] would take. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn mark_count(&self) -> usize {
+        self.notifications.mark_count()
+    }
+
     /// Sets whether marks should carry batches. That suits only fetches which any record completes. Internal.
     #[doc(hidden)]
     pub fn set_wants_batches(&self, wants_batches: bool) {

@@ -11,11 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
 use chronik_net::rt::clock;
 use chronik_net::rt::event::OneShotReceiver;
+use chronik_net::rt::executor::sleep;
 use chronik_wal::batch;
 use chronik_wal::types::{RaftGroupId, ShardId};
 
@@ -35,6 +37,9 @@ const SLICES_MAX: usize = 64;
 
 /// The wait for marks while other parts keep the fetch's deadline, which tiered storage may extend.
 const OPEN_ENDED_WAIT_MS: u32 = 60_000;
+
+/// A fetch waits for further marks for `produce.coalescing.ms` divided by this number.
+const COALESCING_DIVISOR: u32 = 8;
 
 /// A partition that the response may report.
 pub(super) struct Entry {
@@ -244,6 +249,9 @@ impl PendingFetch {
             }
             is_response_due = replies.has_outcomes || self.is_rejected || self.limits.has_min_bytes();
             if replies.has_changes {
+                if !is_response_due && self.limits.min_bytes <= 1 {
+                    self.let_marks_accumulate(context).await;
+                }
                 let left_ms = self.deadline_ms.saturating_sub(clock::monotonic_ms());
                 self.limits.max_wait_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
                 self.queue_changed(context, snapshot, next_position);
@@ -255,6 +263,18 @@ impl PendingFetch {
             }
         }
         self.read_deferred(&context.router).await;
+    }
+
+    /// Waits a moment after the first mark, unless that has proved useless. The shards of one Produce request commit almost
+    /// together, and the later ones would otherwise cost another fetch.
+    async fn let_marks_accumulate(&mut self, context: &HandlerContext) {
+        let (watch, wait) =
+            (&mut self.watch, Duration::from_millis(context.coalescing_ms()) / COALESCING_DIVISOR);
+        let count = watch.partitions.mark_count();
+        if count > 0 && watch.owner_shards.len() > 1 && !wait.is_zero() && watch.skips.should_try() {
+            sleep(wait).await;
+            watch.skips.record(watch.partitions.mark_count() > count);
+        }
     }
 
     /// Makes every part reply with what it has.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use chronik_net::rt::skips::Skips;
 use chronik_wal::types::ShardId;
 
 use crate::handlers::data::fetch_session::PARTITIONS_MAX;
@@ -37,6 +38,8 @@ pub(super) struct ConnectionWatch {
     pub(super) active_slots: Vec<u64>,
     /// Up to two of the shards that own the partitions, which tells whether one owns them all.
     pub(super) owner_shards: Vec<ShardId>,
+    /// The record of the waits for further marks.
+    pub(super) skips: Skips,
     /// `None` for a Fetch version without racks.
     pub(super) rack: Option<Arc<str>>,
     /// The metadata from which the replicas near the rack were chosen.
