@@ -12,8 +12,8 @@ const TOP: f64 = 40.0;
 const BOTTOM: f64 = 310.0;
 
 /// Colours that readers with a colour vision deficiency can tell apart.
-const COLOURS: [&str; 9] =
-    ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "black", "gray", "#882255"];
+const COLOURS: [&str; 10] =
+    ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "black", "gray", "#882255", "#999933"];
 
 /// What a chart shows.
 #[derive(Debug)]
