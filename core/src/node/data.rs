@@ -125,7 +125,8 @@ pub fn reshard_if_needed(
     Ok(reshard(disk, &setup.data_dir, identity, setup.shards, &setup.wal)?)
 }
 
-/// Reads the WALs and the metadata log, and checks that they are complete. Changes no WAL and no topic's files.
+/// Reads the WALs and the metadata log, and checks that they are complete. Changes no topic's files, and a WAL only by
+/// completing it from the shared WAL.
 fn recover_and_verify(
     disk: &dyn Disk,
     setup: &DataSetup,

@@ -101,8 +101,9 @@ impl Liveness {
         }
         // If nothing was sent since the last tick, waiting for the next tick would leave a gap of two
         // intervals, which only an idle connection may do.
-        let may_wait = now_ms >= self.idle_from_ms
-            && now_ms.saturating_sub(self.last_sent_ms) < self.config.keepalive_ms * 5 / 4;
+        let interval_ms = self.config.keepalive_ms.max(1);
+        let may_wait =
+            now_ms >= self.idle_from_ms && now_ms - now_ms % interval_ms <= self.last_sent_ms + interval_ms;
         if self.last_sent_ms <= previous_tick_ms && !may_wait {
             LivenessAction::Keepalive
         } else {
@@ -186,6 +187,18 @@ mod tests {
                 }
             });
             assert!(sent_ms[5..].windows(2).all(|pair| pair[1] - pair[0] == gap_ms), "{sent_ms:?}");
+        }
+    }
+
+    #[test]
+    fn an_idle_connection_leaves_no_gap_of_over_two_intervals_after_its_last_data() {
+        for sent_ms in 1_001..1_100 {
+            let mut liveness = Liveness::new(CONFIG, 0);
+            liveness.tick(1_000);
+            liveness.on_send(sent_ms);
+            liveness.on_receive(sent_ms);
+            let actions = [1_100, 1_200].map(|now_ms| liveness.tick(now_ms));
+            assert_eq!(actions, [LivenessAction::Nothing, LivenessAction::Keepalive], "{sent_ms}");
         }
     }
 

@@ -29,7 +29,7 @@ use crate::rt::scratch::Scratch;
 use crate::rt::transport::{BYTES_PER_YIELD, SendOutcome, Transport};
 use crate::rt::writev::OutQueue;
 
-/// A read of more bytes than this has more than a few keepalives.
+/// A larger read contains more than keepalives.
 const KEEPALIVES_BYTES_MAX: usize = 4 * HEADER_BYTES;
 
 /// The state of one connection, shared by its sending, receiving and timeout futures.

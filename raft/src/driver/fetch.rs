@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use chronik_wal::entry::{LogEntry, LogStart};
-use chronik_wal::types::{RaftGroupId, RaftIndex};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex};
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
@@ -39,7 +39,7 @@ impl Driver {
     }
 
     /// Releases the group's entries up to `up_to`, because they have been written to the partition files.
-    /// Released entries may be evicted when the tails exceed their memory budget. The WAL retains the entries
+    /// Released entries may be evicted to save memory. The WAL retains the entries
     /// until the files are synced.
     ///
     /// # Panics
@@ -107,18 +107,23 @@ impl Driver {
         self.lasting_tail_bytes = self.config.tail_budget_bytes / usize::from(shard_count.max(1));
     }
 
-    /// Evicts released entries, in the order of their release, until the tails fit their budget.
+    /// Evicts released entries, in the order of their release, until the tails fit their budget. Old ones are evicted
+    /// further, down to the lasting part of the budget.
     pub(super) fn evict(&mut self) {
         for _ in 0..EVICTIONS_PER_CALL_MAX {
             let Some((id, up_to, released_ms)) = self.eviction_queue.front().copied() else { return };
-            let is_old = released_ms + RECENT_RELEASE_MS <= self.now_ms;
-            if self.tail_bytes <= self.config.tail_budget_bytes
-                && (!is_old || self.tail_bytes <= self.lasting_tail_bytes)
-            {
+            let is_within_budget = self.tail_bytes <= self.config.tail_budget_bytes;
+            let is_recent = self.now_ms < released_ms + RECENT_RELEASE_MS;
+            if is_within_budget && (is_recent || self.tail_bytes <= self.lasting_tail_bytes) {
                 return;
             }
             self.eviction_queue.pop_front();
             let Some(slot) = self.slot_of(id) else { continue };
+            // A member counts as caught up only while the tail has what it lacks.
+            if is_within_budget && self.group_at(slot).has_reachable_member_below(up_to) {
+                self.eviction_queue.push_back((id, up_to, self.now_ms));
+                continue;
+            }
             let group = self.group_at(slot);
             let released_index = group.storage().tail.released();
             group.storage_mut().tail.evict_to(up_to.min(released_index));
@@ -142,6 +147,15 @@ impl Driver {
 }
 
 impl Group {
+    fn has_reachable_member_below(&self, index: RaftIndex) -> bool {
+        let raft = &self.node.raft;
+        raft.state == StateRole::Leader
+            && raft
+                .prs()
+                .iter()
+                .any(|(id, progress)| progress.matched < index.0 && !self.is_unreachable(PeerId(*id)))
+    }
+
     /// Sends an append without entries to each learner whose next entry cannot be read. A new leader would otherwise never
     /// learn which entries that learner has, and could not use it for a repair.
     fn probe_learners_before(&mut self, unreadable: RaftIndex) {

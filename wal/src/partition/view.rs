@@ -117,8 +117,9 @@ impl LogView {
                 cache.count_hit(to_usize(batches.clone()).len())
             }
             _ if self.loaded.is_some() => self.map.uncached_reads.record_read(batches, self.map.len()),
-            (_, Some((modified, _))) if !batches.is_empty() => {
-                self.map.verified.add(*modified, batches.clone())
+            // What was only trusted is not added again, because that trust may have ended meanwhile.
+            (_, Some((modified, trusted))) if batches.start.max(trusted.end) < batches.end => {
+                self.map.verified.add(*modified, batches.start.max(trusted.end)..batches.end)
             }
             _ => {}
         }

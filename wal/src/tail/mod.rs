@@ -25,7 +25,7 @@ use crate::types::{KafkaOffset, RaftIndex, Term};
 /// shared header of its `Bytes`, and unused capacity in the ring buffer and the allocator.
 ///
 /// A payload is counted by its own length, although a slice of a larger receive buffer pins that whole
-/// buffer. The Produce handler therefore copies each batch that does not nearly fill its request. On a follower,
+/// buffer. Each produced batch that does not nearly fill its request is therefore copied. On a follower,
 /// the entries of one append share a buffer, but they are neighbours in one tail and leave it together.
 pub const ENTRY_OVERHEAD_BYTES: usize = size_of::<LogEntry>() + 64;
 

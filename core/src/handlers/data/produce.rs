@@ -2,7 +2,8 @@
 //!
 //! Runs on the connection's shard. [`start`] sends every part before it returns, so the batches of one
 //! connection reach each partition in arrival order. The codec splits the record bytes off the frame. A batch
-//! that is nearly the whole frame is passed on without copying, and any other is copied ([`detach_from_frame`]).
+//! that is nearly the whole frame is passed on without copying, and any other is copied ([`detach_from_frame`]), a small one
+//! by its own shard.
 //!
 //! Invariant: a topic that the client may not write to is not looked up, so the response does not reveal
 //! whether it exists.
@@ -47,6 +48,9 @@ const TRANSACTION_V2_MIN_VERSION: i16 = 12;
 
 /// Bytes of a frame that any batch may keep in memory besides its own: about those of a request header.
 const FRAME_SLACK_BYTES: usize = 128;
+
+/// A larger frame is freed at once, and does not wait until other shards have copied their batches.
+const BORROWED_FRAME_BYTES_MAX: usize = 256 << 10;
 
 /// Size from which copying a batch would delay the shard by about a millisecond.
 const LARGE_BATCH_BYTES: usize = 4 << 20;
@@ -104,7 +108,9 @@ pub(crate) fn detach_from_frame(
     let mut keeps_frame = false;
     let partitions = request.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     let batches = partitions.filter_map(|partition| partition.records.as_mut());
-    for records in batches.filter(|records| !router.owner_copies(records.len())) {
+    let is_left_to_owner =
+        |batch_bytes| frame_bytes <= BORROWED_FRAME_BYTES_MAX && router.owner_copies(batch_bytes);
+    for records in batches.filter(|records| !is_left_to_owner(records.len())) {
         match may_keep_frame(records.len(), frame_bytes) {
             true => keeps_frame = true,
             false => *records = BytesMut::from(&records[..]),

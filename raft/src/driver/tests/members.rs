@@ -66,6 +66,26 @@ fn reconnected_member_counts_as_caught_up_only_after_it_responds() {
     assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
 }
 
+#[test]
+fn a_member_that_lags_by_seconds_stays_caught_up_and_old_entries_are_evicted_once_it_has_them() {
+    let mut replica = Replica::sole_voter();
+    replica.driver.share_tail_budget(u16::MAX);
+    change_member(&mut replica, AddLearner(PeerId(2))).unwrap();
+    replica.run_step();
+    acknowledge_up_to(&mut replica, 2, 2);
+    let data = batch_bytes(0, 1, 1, 100_000);
+    let (index, _) = replica.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data }).unwrap();
+    (0..2).for_each(|_| replica.run_step());
+    replica.driver.release(GROUP, index);
+    replica.driver.tick(5_000);
+    replica.run_step();
+    assert!(replica.driver.is_caught_up(GROUP, PeerId(2)));
+    acknowledge_up_to(&mut replica, 2, index.0);
+    replica.driver.tick(10_000);
+    replica.run_step();
+    assert!(replica.driver.tail_bytes() < 100_000);
+}
+
 /// The lag is limited both in entries and in bytes.
 #[test]
 fn learner_with_a_large_lag_is_not_caught_up() {
