@@ -53,6 +53,9 @@ const INBOX_TIME_LIMIT_MS: u64 = 5;
 /// Maximum time an idle shard sleeps before it checks its timers.
 const IDLE_WAIT_MS: u64 = 1000;
 
+/// A wake-up timer that would fire more than this much too early is replaced. A shard with steady traffic then never wakes for it.
+const EARLY_WAKE_MS_MAX: u64 = 50;
+
 /// Interval over which a shard's load is measured. The interval is longer while the shard is idle.
 const LOAD_INTERVAL_MS: u64 = 500;
 
@@ -323,14 +326,11 @@ impl Pump {
         self.router.wake().wait().await;
     }
 
-    /// Ensures that the pump is woken at or before `at_ms`. A timer that is set for an earlier time is kept,
+    /// Ensures that the pump is woken at or before `at_ms`. A timer that is set for a slightly earlier time is kept,
     /// because creating and dropping a timer in every step costs several system calls.
     fn wake_at(&mut self, at_ms: u64, now_ms: u64) {
-        if self
-            .wake_timer
-            .as_ref()
-            .is_some_and(|(timer_at_ms, _)| *timer_at_ms > now_ms && *timer_at_ms <= at_ms)
-        {
+        let suitable_ms = at_ms.saturating_sub(EARLY_WAKE_MS_MAX).max(now_ms + 1)..=at_ms;
+        if self.wake_timer.as_ref().is_some_and(|(timer_at_ms, _)| suitable_ms.contains(timer_at_ms)) {
             return;
         }
         let router = self.router.clone();

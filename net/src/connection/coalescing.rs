@@ -14,10 +14,6 @@ const STEPS: u32 = 3;
 /// Requests of this size together are worth dispatching, however many shards they wake.
 const BYTES_MAX: u64 = 128 << 10;
 
-/// One connection's record of its pauses.
-#[derive(Debug, Default)]
-pub(super) struct Coalescing(Skips);
-
 /// A pause in progress.
 #[derive(Debug)]
 pub(super) struct Pause {
@@ -32,12 +28,11 @@ pub(super) struct Pause {
     growing_steps: u32,
 }
 
-impl Coalescing {
-    /// Begins a pause that the service has asked for, unless it is skipped. The socket must be empty.
-    pub(super) fn begin(&mut self, duration: Duration) -> Option<Pause> {
-        let step = duration / STEPS;
-        self.0.should_try().then_some(Pause {
-            step,
+impl Pause {
+    /// Begins a pause that the service has asked for, unless the connection's `skips` leave it out. The socket must be empty.
+    pub(super) fn begin(duration: Duration, skips: &mut Skips) -> Option<Self> {
+        skips.should_try().then_some(Self {
+            step: duration / STEPS,
             unread_bytes: 0,
             was_waiting: true,
             waiting_steps: 0,
@@ -46,13 +41,11 @@ impl Coalescing {
         })
     }
 
-    /// Records a pause that has ended.
-    pub(super) fn end(&mut self, pause: &Pause) {
-        self.0.record(pause.growing_steps >= STEPS);
+    /// Records whether the pause was useful.
+    pub(super) fn end(self, skips: &mut Skips) {
+        skips.record(self.growing_steps >= STEPS);
     }
-}
 
-impl Pause {
     /// Records the end of a step, and returns whether another follows.
     pub(super) fn continues(&mut self, unread_bytes: u64, has_requests_in_flight: bool) -> bool {
         if unread_bytes >= BYTES_MAX {
@@ -77,16 +70,16 @@ mod tests {
 
     /// Returns the share of pauses that begin, the longest one, and the mean time from the responses to the end of a pause.
     fn run(client: Client, response_us: u64) -> (f64, u64, u64) {
-        let (mut coalescing, mut begun, mut longest_us, mut added_us, count) =
-            (Coalescing::default(), 0, 0, 0, 100_000);
+        let (mut skips, mut begun, mut longest_us, mut added_us, count) =
+            (Skips::default(), 0, 0, 0, 100_000);
         for _ in 0..count {
-            let Some(mut pause) = coalescing.begin(Duration::from_millis(4)) else { continue };
+            let Some(mut pause) = Pause::begin(Duration::from_millis(4), &mut skips) else { continue };
             let step_us = pause.step.as_micros() as u64;
             let mut times_us = (1..).map(|number| number * step_us);
             let end_us = times_us
                 .find(|at_us| !pause.continues(client(*at_us, response_us), *at_us < response_us))
                 .unwrap();
-            coalescing.end(&pause);
+            pause.end(&mut skips);
             (begun, longest_us) = (begun + 1, longest_us.max(end_us));
             added_us += end_us.saturating_sub(response_us);
         }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use futures_lite::future::{or, poll_fn};
 
-use super::coalescing::Coalescing;
+use super::coalescing::Pause;
 use super::moving::BufferedInput;
 use super::set::Counters;
 use super::shared::{CloseMode, Shared, Slot};
@@ -22,6 +22,7 @@ use super::{Call, CloseReason, Service};
 use crate::rt::clock;
 use crate::rt::executor::{sleep, spawn, yield_now};
 use crate::rt::scratch::Scratch;
+use crate::rt::skips::Skips;
 use crate::rt::transport::{BYTES_PER_YIELD, TlsFailure, Transport};
 
 /// Number of consecutive reads after which a connection yields to the other tasks of its shard.
@@ -58,7 +59,7 @@ pub(super) struct Reader<'a, S: Service> {
     /// Number of receives since the connection last waited, and their total bytes.
     reads_since_yield: usize,
     bytes_since_yield: usize,
-    coalescing: Coalescing,
+    pause_skips: Skips,
 }
 
 impl<'a, S: Service> Reader<'a, S> {
@@ -84,7 +85,7 @@ impl<'a, S: Service> Reader<'a, S> {
             unauthenticated_bytes: 0,
             reads_since_yield: 0,
             bytes_since_yield: 0,
-            coalescing: Coalescing::default(),
+            pause_skips: Skips::default(),
         };
         reader.apply_frame_limit();
         reader.update_budgets();
@@ -151,8 +152,9 @@ impl<'a, S: Service> Reader<'a, S> {
     /// Reads nothing for a few milliseconds, unless that has proved useless for this client.
     async fn let_requests_accumulate(&mut self) {
         let duration = Duration::from_millis(self.shared.coalescing_ms.take());
-        let Some(mut pause) =
-            (self.socket.unread_bytes() == 0).then(|| self.coalescing.begin(duration)).flatten()
+        let Some(mut pause) = (self.socket.unread_bytes() == 0)
+            .then(|| Pause::begin(duration, &mut self.pause_skips))
+            .flatten()
         else {
             return;
         };
@@ -161,7 +163,7 @@ impl<'a, S: Service> Reader<'a, S> {
             let has_requests_in_flight = self.shared.pipeline.borrow().in_flight_count() > 0;
             if !pause.continues(self.socket.unread_bytes(), has_requests_in_flight) {
                 self.shared.has_paused.set(true);
-                return self.coalescing.end(&pause);
+                return pause.end(&mut self.pause_skips);
             }
         }
     }

@@ -27,3 +27,20 @@ impl Skips {
         };
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn useless_waits_become_rare_until_one_is_useful() {
+        let mut skips = Skips::default();
+        let mut skipped_after = |was_useful| {
+            skips.record(was_useful);
+            (0..).take_while(|_| !skips.should_try()).count()
+        };
+        let counts = [false; 13].map(&mut skipped_after);
+        assert_eq!(counts, [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_024, 1_024]);
+        assert_eq!([true, false, false].map(skipped_after), [0, 0, 1]);
+    }
+}

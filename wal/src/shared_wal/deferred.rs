@@ -10,7 +10,7 @@ use crate::shard_wal::WalWrite;
 pub const SHARED_WRITE_BYTES_MAX: usize = 32 << 10;
 
 /// Limit of the deferred writes, which delay the write that takes them along.
-const DEFERRED_BYTES_MAX: usize = 256 << 10;
+const DEFERRED_BYTES_MAX: usize = 512 << 10;
 
 /// The writes that a shard has yet to put into its own segment.
 #[derive(Debug, Default)]

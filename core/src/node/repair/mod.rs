@@ -36,9 +36,10 @@ use chronik_wal::entry::{EntryKind, GroupState};
 use chronik_wal::identity::{Identity, IdentityError, identity_path, reject_kafka_directory, shard_of};
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FileStore, FilesError, PartitionIdentity, PartitionLog, Salvaged};
-use chronik_wal::recovery::{EntryReader, Recovered, recover};
+use chronik_wal::recovery::{EntryReader, Recovered, recover_with};
 use chronik_wal::reshard::{RepairedGroup, ReshardError, finish_switch, repair_wals};
 use chronik_wal::shard_wal::{WalConfig, WalError};
+use chronik_wal::shared_wal::SharedWalContent;
 use chronik_wal::tiered::Checkpoint;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 use chronik_wal::write_cache::{cache_path, recover_with_cache};
@@ -224,7 +225,11 @@ impl<'a> Repair<'a> {
         let configs: Vec<_> = (0..identity.shards)
             .map(|number| template.of_shard(data_dir, identity, ShardId(number)))
             .collect();
-        let mut wals = configs.iter().map(|config| recover(disk, config)).collect::<Result<Vec<_>, _>>()?;
+        let shared = SharedWalContent::read(disk, &template.of_shard(data_dir, identity, ShardId(0)))?;
+        let mut wals = configs
+            .iter()
+            .map(|config| recover_with(disk, config, &shared))
+            .collect::<Result<Vec<_>, _>>()?;
         let store =
             FileStore { data_dir: data_dir.join("data"), cache: Arc::new(FileCache::new(OPEN_FILES_MAX)) };
         completeness::check_wals(disk, &store, identity, &mut wals)?;

@@ -1,7 +1,7 @@
 //! The backend without io_uring: epoll for sockets and mailboxes, and a thread for disk I/O.
 //!
 //! Each wait is armed separately as a one-shot event, so it reflects the descriptor's state at the time of
-//! arming, as with io_uring. The disk thread runs its operations in order and returns the results through a
+//! arming, as with io_uring. Only signals are edge-triggered. The disk thread runs its operations in order and returns the results through a
 //! queue and an eventfd. The thread exits with the loop.
 
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ use rustix::event::{EventfdFlags, Timespec, eventfd};
 use rustix::io::Errno;
 
 use super::kernel::Wait;
-use super::operations::{IoOperation, WRITE_RESULT_FLAG};
+use super::operations::{IoOperation, SIGNAL_FLAG, WRITE_RESULT_FLAG};
 use super::ready::Direction;
 use crate::rt::executor::reset_cpu_affinity;
 use crate::rt::panics::AbortOnPanic;
@@ -32,6 +32,8 @@ const EVENTS_PER_CALL_MAX: usize = 256;
 struct Waiters {
     reader: Option<usize>,
     writer: Option<usize>,
+    /// Whether the reader waits for signals, and therefore stays registered.
+    is_signal: bool,
 }
 
 pub(in crate::rt) struct Epoll {
@@ -74,6 +76,7 @@ impl Epoll {
         match direction {
             Direction::Read => waiting.reader = Some(operation_number),
             Direction::Write => waiting.writer = Some(operation_number),
+            Direction::Signal => (waiting.reader, waiting.is_signal) = (Some(operation_number), true),
         }
         if self.arm(*descriptor).is_err() {
             // The error surfaces when the descriptor is used.
@@ -82,10 +85,10 @@ impl Epoll {
         Ok(())
     }
 
-    /// Arms a one-shot event for the directions that tasks are waiting for.
+    /// Arms an event for the directions that tasks are waiting for.
     fn arm(&self, descriptor: RawFd) -> io::Result<()> {
         let Some(waiting) = self.waiters.get(&descriptor) else { return Ok(()) };
-        let mut events = EventFlags::ONESHOT;
+        let mut events = if waiting.is_signal { EventFlags::ET } else { EventFlags::ONESHOT };
         events.set(EventFlags::IN | EventFlags::RDHUP, waiting.reader.is_some());
         events.set(EventFlags::OUT, waiting.writer.is_some());
         // SAFETY: a task that waits for a descriptor keeps it open, or cancels the wait first.
@@ -100,6 +103,9 @@ impl Epoll {
     fn complete(&mut self, descriptor: RawFd, events: EventFlags) {
         let Some(waiting) = self.waiters.get_mut(&descriptor) else { return };
         let is_closed = events.intersects(EventFlags::ERR | EventFlags::HUP);
+        if waiting.is_signal && !is_closed {
+            return self.completed.extend(waiting.reader.map(|number| (number as u64 | SIGNAL_FLAG, 0)));
+        }
         if is_closed || events.intersects(EventFlags::IN | EventFlags::RDHUP) {
             self.completed.extend(waiting.reader.take().map(|operation_number| (operation_number as u64, 0)));
         }

@@ -263,6 +263,10 @@ impl SubmittedOperation {
         let number = with_current(|event_loop| event_loop.submit(operation));
         Ok(Self { number: number.expect("I/O must be submitted on a shard")?, is_done: false })
     }
+
+    fn take_signal(&self) -> bool {
+        with_current(|event_loop| event_loop.operations.borrow_mut().take_signal(self.number)) == Some(true)
+    }
 }
 
 impl Future for SubmittedOperation {

@@ -1,6 +1,7 @@
 //! Tracks the operations in flight, and the completions that no task has taken yet. Pure.
 //!
-//! Each operation has exactly one completion. An operation's number is reused only after that completion.
+//! Each operation has exactly one completion, which any number of signals may precede. An operation's number is reused only
+//! after that completion.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -35,6 +36,7 @@ enum State {
     Submitted {
         operation: IoOperation,
         waker: Option<Waker>,
+        is_signalled: bool,
     },
     /// The submitting task no longer waits for the result.
     Abandoned {
@@ -54,6 +56,9 @@ pub(in crate::rt) struct Completion {
 
 /// Flag added to an operation number when the completion belongs only to the write of a write-then-sync.
 pub(super) const WRITE_RESULT_FLAG: u64 = 1 << 62;
+
+/// Flag added to an operation number when a poll reports a signal and stays active.
+pub(super) const SIGNAL_FLAG: u64 = 1 << 61;
 
 /// The state of an operation at the time it was abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +84,7 @@ impl Operations {
 
     /// Registers an operation and returns its number.
     pub(super) fn open(&mut self, operation: IoOperation) -> usize {
-        self.open.insert(State::Submitted { operation, waker: None })
+        self.open.insert(State::Submitted { operation, waker: None, is_signalled: false })
     }
 
     /// Returns the operation with this number.
@@ -95,11 +100,17 @@ impl Operations {
         self.open.remove(number);
     }
 
-    /// Records a completion and returns the waker of the task to wake. Unknown numbers belong to cancellation
+    /// Records a completion or a signal, and returns the waker of the task to wake. Unknown numbers belong to cancellation
     /// requests.
     pub(super) fn complete(&mut self, number: u64, result: i32) -> Option<Waker> {
-        let (is_write_result, slot) = (number & WRITE_RESULT_FLAG != 0, number & !WRITE_RESULT_FLAG);
+        let (is_write_result, slot) =
+            (number & WRITE_RESULT_FLAG != 0, number & !(WRITE_RESULT_FLAG | SIGNAL_FLAG));
         let slot = usize::try_from(slot).ok().filter(|slot| self.open.contains(*slot))?;
+        if number & SIGNAL_FLAG != 0 {
+            let State::Submitted { waker, is_signalled, .. } = &mut self.open[slot] else { return None };
+            *is_signalled = true;
+            return waker.take();
+        }
         match std::mem::replace(
             &mut self.open[slot],
             State::Completed(Completion { is_write_result, result }),
@@ -129,6 +140,14 @@ impl Operations {
                 Poll::Pending
             }
             State::Abandoned { .. } => Poll::Pending,
+        }
+    }
+
+    /// Returns whether an active poll has reported a signal since the last call.
+    pub(super) fn take_signal(&mut self, number: usize) -> bool {
+        match &mut self.open[number] {
+            State::Submitted { is_signalled, .. } => std::mem::take(is_signalled),
+            _ => false,
         }
     }
 

@@ -17,6 +17,9 @@ pub(in crate::rt) enum Direction {
     Read,
     /// Data can be written, or the peer has closed the connection.
     Write,
+    /// An eventfd has been written again. Where the kernel allows it, one poll reports every write, so that a wake-up needs
+    /// neither a new poll nor a read of the counter.
+    Signal,
 }
 
 /// Waits for readiness of one descriptor in one direction, for one task at a time. The kernel's poll stays
@@ -33,7 +36,7 @@ impl Direction {
     /// Returns the event flags for poll(2).
     pub(super) fn events(self) -> u32 {
         let events = match self {
-            Direction::Read => libc::POLLIN | libc::POLLRDHUP,
+            Direction::Read | Direction::Signal => libc::POLLIN | libc::POLLRDHUP,
             Direction::Write => libc::POLLOUT,
         };
         u32::from(events.cast_unsigned())
@@ -42,7 +45,7 @@ impl Direction {
 
 impl fmt::Debug for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Readiness({:?}, asked: {})", self.direction, self.submitted.borrow().is_some())
+        write!(f, "Readiness({:?}, active: {})", self.direction, self.is_active())
     }
 }
 
@@ -69,11 +72,19 @@ impl Readiness {
                 }
             }
         };
+        if self.direction == Direction::Signal && submitted.take_signal() {
+            return Poll::Ready(());
+        }
         if Pin::new(submitted).poll(context).is_pending() {
             return Poll::Pending;
         }
         // A poll error is an error of the descriptor, and surfaces when the descriptor is used.
         *pending_poll = None;
         Poll::Ready(())
+    }
+
+    /// Returns whether the kernel's poll is still active. If not, the next one completes at once while the descriptor is ready.
+    pub(in crate::rt) fn is_active(&self) -> bool {
+        self.submitted.borrow().is_some()
     }
 }

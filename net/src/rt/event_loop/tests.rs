@@ -74,6 +74,28 @@ fn readiness_is_noticed_promptly_alongside_a_slow_task() {
 }
 
 #[test]
+fn one_poll_reports_each_signal_and_ends_with_its_owner() {
+    let started_at = Instant::now();
+    run_on_each_backend(|| async {
+        let eventfd = rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC).unwrap();
+        let signals = Readiness::new(Direction::Signal);
+        let signal = || poll_fn(|context| signals.poll(eventfd.as_fd(), context));
+        for _ in 0..3 {
+            rustix::io::write(&eventfd, &1_u64.to_ne_bytes()).unwrap();
+            // The signal arrives while no task waits for it, or before the first poll.
+            sleep(Duration::from_millis(1)).await;
+            signal().await;
+            assert!(signals.is_active());
+            assert!(poll_once(signal()).await.is_none());
+            sleep(Duration::from_millis(1)).await;
+            assert!(poll_once(signal()).await.is_none(), "the counter is not zero, but nothing is new");
+        }
+        rustix::io::write(&eventfd, &1_u64.to_ne_bytes()).unwrap();
+    });
+    assert!(started_at.elapsed() < EXIT_WAIT * EXIT_WAITS_MAX as u32, "the loop waited for the poll in vain");
+}
+
+#[test]
 fn dropped_timer_is_removed() {
     run_on_each_backend(|| async {
         for _ in 0..1_000 {

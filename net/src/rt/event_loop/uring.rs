@@ -2,7 +2,7 @@
 //! completions.
 //!
 //! Requires only the features of Linux 5.11. If the kernel supports it, the backend also uses linked
-//! operations that produce a single completion. No io_uring set-up flag is used for speed, because none has
+//! operations that produce a single completion, and multishot polls for signals. No io_uring set-up flag is used for speed, because none has
 //! shown a gain.
 
 use std::collections::VecDeque;
@@ -12,10 +12,11 @@ use std::os::fd::AsRawFd;
 
 use bytes::Bytes;
 use io_uring::squeue::Flags;
-use io_uring::{IoUring, opcode, squeue, types};
+use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
 use super::kernel::Wait;
-use super::operations::{IoOperation, WRITE_RESULT_FLAG};
+use super::operations::{IoOperation, SIGNAL_FLAG, WRITE_RESULT_FLAG};
+use super::ready::Direction;
 
 /// Size of the completion queue as a multiple of the submission queue size. It is larger because a shard
 /// waits for thousands of sockets at once. If it overflows, the kernel buffers the extra completions.
@@ -49,7 +50,10 @@ impl Uring {
         let number = number as u64;
         let entry = match operation {
             IoOperation::PollReadiness(descriptor, direction) => {
-                opcode::PollAdd::new(types::Fd(*descriptor), direction.events()).build()
+                // Multishot polls have no feature flag, but came with the same kernel as this one.
+                let is_multishot =
+                    *direction == Direction::Signal && self.ring.params().is_feature_resource_tagging();
+                opcode::PollAdd::new(types::Fd(*descriptor), direction.events()).multi(is_multishot).build()
             }
             IoOperation::Open(path) => {
                 let flags = libc::O_WRONLY | libc::O_DIRECT | libc::O_CLOEXEC;
@@ -110,7 +114,8 @@ impl Uring {
 
     /// Cancels a readiness poll, which then completes immediately.
     pub(super) fn cancel_poll(&mut self, number: u64) {
-        self.push(opcode::PollRemove::new(number).build().user_data(CANCELLATION_NUMBER));
+        // `PollRemove` fails while the kernel reports an event, which would leave a multishot poll active.
+        self.push(opcode::AsyncCancel::new(number).build().user_data(CANCELLATION_NUMBER));
     }
 
     /// Submits the queued entries and appends the available completions to `completed`.
@@ -150,7 +155,10 @@ impl Uring {
                 Err(error)
             }
             _ => {
-                completed.extend(self.ring.completion().map(|entry| (entry.user_data(), entry.result())));
+                completed.extend(self.ring.completion().map(|entry| {
+                    let flag = if cqueue::more(entry.flags()) { SIGNAL_FLAG } else { 0 };
+                    (entry.user_data() | flag, entry.result())
+                }));
                 Ok(())
             }
         }

@@ -15,13 +15,13 @@
 //! sender                            receiver
 //!   push to the queue                 asleep = true
 //!   fence(SeqCst)                     fence(SeqCst)
-//!   if asleep: signal the eventfd     if the queue is empty: read the eventfd
+//!   if asleep: signal the eventfd     if the queue is empty: wait for the eventfd
 //! ```
 //!
 //! The two fences are totally ordered. If the sender's fence comes first, the receiver sees the message and
 //! does not sleep. If the receiver's fence comes first, the sender sees `asleep` and signals the eventfd. It
-//! is also possible that the receiver sees the message and the sender still signals. This is harmless: a
-//! count remains in the eventfd, the next read returns immediately, and the receiver finds an empty queue.
+//! is also possible that the receiver sees the message and the sender still signals. This is harmless: the
+//! signal is kept, the next wait returns immediately, and the receiver finds an empty queue.
 //! With several senders, the eventfd is signalled only by the sender that swaps the flag from true to false.
 //!
 //! Measured with `tests/mailbox_soak.rs` (debug build, 2 cores): the slowest of 2 million round trips took
@@ -54,7 +54,7 @@ pub struct Full<T>(pub T);
 
 struct Shared<T> {
     queue: ArrayQueue<T>,
-    /// True from just before the receiver reads the eventfd until a sender signals it or the receiver wakes.
+    /// True from just before the receiver waits for the eventfd until a sender signals it or the receiver wakes.
     asleep: AtomicBool,
     /// Time at which the eventfd was last signalled, in monotonic nanoseconds. Used to measure wake-up
     /// latency.
@@ -186,7 +186,7 @@ impl<T: Send> Unbound<T> {
             Runtime::Ring | Runtime::Epoll => {
                 let flags = rustix::fs::fcntl_getfl(&self.close_guard.shared.eventfd)?;
                 rustix::fs::fcntl_setfl(&self.close_guard.shared.eventfd, flags | OFlags::NONBLOCK)?;
-                Wakeup::EventLoop(Readiness::new(Direction::Read))
+                Wakeup::EventLoop(Readiness::new(Direction::Signal))
             }
             Runtime::Glommio => {
                 // The file owns a duplicate, because glommio closes it asynchronously.
@@ -234,13 +234,15 @@ enum Wakeup {
 }
 
 impl Wakeup {
-    /// Completes when the eventfd has been signalled, and resets its counter.
+    /// Completes when the eventfd has been signalled.
     async fn wait_for_signal(&mut self, descriptor: BorrowedFd<'_>) {
         match self {
             Self::EventLoop(readable) => {
                 poll_fn(|context| readable.poll(descriptor, context)).await;
-                // The counter may already have been reset. The receiver checks the queue in any case.
-                let _ = rustix::io::read(descriptor, &mut [0u8; EVENTFD_BYTES][..]);
+                if !readable.is_active() {
+                    // The counter may already have been reset. The receiver checks the queue in any case.
+                    let _ = rustix::io::read(descriptor, &mut [0u8; EVENTFD_BYTES][..]);
+                }
             }
             Self::Glommio { file, read } => {
                 let reading = read.get_or_insert_with(|| {
