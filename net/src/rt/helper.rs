@@ -88,7 +88,10 @@ impl<R: Send + 'static> HelperPool<R> {
 fn run_jobs<R: Send>(queue: &channel::Receiver<Job<R>>, results: &Sender<R>) {
     let _guard = AbortOnPanic;
     reset_cpu_affinity();
-    while let Ok(job) = queue.recv() {
+    // Unlike `recv`, this does not yield the core four times before it sleeps.
+    let mut select = channel::Select::new();
+    select.recv(queue);
+    while let Ok(job) = select.select().recv(queue) {
         let mut result = job();
         while let Err(Full(returned)) = results.try_send(result) {
             if results.is_closed() {

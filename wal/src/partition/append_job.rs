@@ -27,6 +27,9 @@ use crate::types::KafkaOffset;
 /// sync.
 const UNCACHED_WRITE_BYTES_MIN: u64 = 256 << 10;
 
+/// From this size, a smaller append follows its predecessor into the read cache, because a read ends where its source changes.
+const CONTINUED_RUN_BYTES_MIN: u64 = 32 << 10;
+
 /// The bytes to write to the three files of one segment.
 #[derive(Default)]
 pub(super) struct SegmentWrite {
@@ -135,7 +138,7 @@ impl AppendJob {
         }
         let mut cached = Vec::new();
         for (files, _, write) in &self.writes {
-            let staged = self.stage_in_read_cache(write).unwrap_or_default();
+            let staged = self.stage_in_read_cache(files.id, write).unwrap_or_default();
             for file_kind in SegmentFileKind::ALL {
                 self.write_segment_file(disk, files, file_kind, write, &staged)?;
             }
@@ -149,10 +152,13 @@ impl AppendJob {
         Ok(())
     }
 
-    fn stage_in_read_cache(&self, write: &SegmentWrite) -> Option<Vec<StagedRun>> {
+    fn stage_in_read_cache(&self, segment: u64, write: &SegmentWrite) -> Option<Vec<StagedRun>> {
         let (position, bytes) = write.extent(SegmentFileKind::Log);
         let misses_page_cache = self.is_past_page_cache(bytes) || !write.direct_ranges.is_empty();
-        (self.uses_read_cache && misses_page_cache)
+        let continues_run = || {
+            bytes >= CONTINUED_RUN_BYTES_MIN && self.cache.read_cache().has_run_ending_at(segment, position)
+        };
+        (self.uses_read_cache && (misses_page_cache || continues_run()))
             .then(|| self.cache.read_cache().stage(position, &write.log))?
     }
 

@@ -111,6 +111,9 @@ pub(super) fn entry_position(number: u32) -> u64 {
     HEADER_BYTES as u64 + u64::from(number) * ENTRY_BYTES as u64
 }
 
+/// A search reads its last entries together, which costs about as much as reading one.
+const WINDOW_ENTRIES: u32 = 128;
+
 /// An index file opened for lookups, on a helper thread or at startup.
 pub(super) struct IndexReader {
     file: Arc<dyn DiskFile>,
@@ -161,10 +164,19 @@ impl IndexReader {
         is_before: impl Fn(&IndexEntry) -> bool,
     ) -> io::Result<(u32, Option<IndexEntry>)> {
         let (mut low, mut high) = (0, self.count);
-        let mut found = None;
+        let (mut found, mut window) = (None, None);
         while low < high {
+            if window.is_none() && high - low <= WINDOW_ENTRIES {
+                let mut entries = vec![[0; ENTRY_BYTES]; (high - low) as usize];
+                self.file.read_exact_at(entries.as_flattened_mut(), entry_position(low))?;
+                window = Some((low, entries));
+            }
             let middle = low + (high - low) / 2;
-            match self.entry(middle)? {
+            let entry = match &window {
+                Some((first, entries)) => self.index_base.decode(&entries[(middle - first) as usize]),
+                None => self.entry(middle)?,
+            };
+            match entry {
                 Some(entry) if is_before(&entry) => {
                     found = Some(entry);
                     low = middle + 1;

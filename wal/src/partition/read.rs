@@ -214,6 +214,9 @@ impl SegmentView {
                     }
                     break;
                 }
+                if start.is_none() {
+                    log.join_runs(cursor.position, max_bytes.min(READ_BYTES_MAX));
+                }
                 let first = *start.get_or_insert(cursor.position);
                 let bytes = end - first;
                 // `READ_BYTES_MAX` does not apply to the first batch, which is returned whenever it fits into

@@ -109,6 +109,16 @@ impl LogView {
         self.is_in_read_cache = self.loaded.is_some();
     }
 
+    /// Lets a read that begins at `position` in the read cache continue into the following runs.
+    pub(super) fn join_runs(&mut self, position: u64, bytes_max: usize) {
+        let Some((cache, segment)) = self.read_cache.as_ref().filter(|_| self.is_in_read_cache) else {
+            return;
+        };
+        if let Some(joined) = cache.join(*segment, position, bytes_max.min((self.end - position) as usize)) {
+            (self.source_end, self.loaded) = (joined.range.end, Some(joined));
+        }
+    }
+
     /// Records the batches that a read returns. The requested range must not count, because the next read requests the batch
     /// again that did not fit.
     pub(super) fn record_read(&self, batches: &Range<u64>) {

@@ -198,6 +198,28 @@ impl ReadCache {
         Lookup::MissUntil(next.map_or(u64::MAX, |((_, start), _)| *start))
     }
 
+    pub(super) fn has_run_ending_at(&self, segment: u64, position: u64) -> bool {
+        position.checked_sub(1).is_some_and(|last| matches!(self.find(segment, last), Lookup::Hit(_)))
+    }
+
+    /// Returns a copy of the cached bytes from `position` on, if several runs in a row end within `bytes_max` of it. The runs of a
+    /// slow partition are short, and a read for each would cost more than the copy.
+    pub(super) fn join(&self, segment: u64, position: u64, bytes_max: usize) -> Option<LoadedRange> {
+        let state = self.lock();
+        let (first, _) = state.runs.range((segment, 0)..=(segment, position)).next_back()?;
+        let (mut parts, mut end) = (Vec::new(), position);
+        for ((_, start), bytes) in state.runs.range(*first..=(segment, u64::MAX)) {
+            let run_end = start + bytes.len() as u64;
+            if !(*start..run_end).contains(&end) || run_end - position > bytes_max as u64 {
+                break;
+            }
+            parts.push(bytes.slice((end - start) as usize..));
+            end = run_end;
+        }
+        drop(state);
+        (parts.len() > 1).then(|| LoadedRange { range: position..end, bytes: parts.concat().into() })
+    }
+
     /// Forgets a segment, and empties the slabs that held nothing else.
     pub(super) fn discard(&self, segment: u64) {
         let mut state = self.lock();

@@ -51,6 +51,22 @@ fn the_newest_batches_fill_most_of_the_limit_and_are_aligned_like_their_file() {
 }
 
 #[test]
+fn only_whole_runs_without_a_gap_are_joined() {
+    let cache = cache();
+    for (segment, start) in [(1, 100), (2, 250), (1, 150), (1, 200), (1, 300)] {
+        append(&cache, segment, start, &[20, 30]);
+    }
+    let end_of = |position, bytes_max| cache.join(1, position, bytes_max).map(|joined| joined.range.end);
+    assert_eq!(
+        [79, 80, 129, 130, 999].map(|bytes| end_of(120, bytes)),
+        [None, Some(200), Some(200), Some(250), Some(250)]
+    );
+    assert_eq!([0, 200, 250, 300].map(|position| end_of(position, 999)), [None; 4]);
+    let expected = [(120, 30), (150, 20), (170, 30)].map(|(position, bytes)| vec![filler(position); bytes]);
+    assert_eq!(cache.join(1, 120, 80).unwrap().bytes, expected.concat());
+}
+
+#[test]
 fn a_miss_names_the_next_run_of_the_same_segment() {
     let cache = cache();
     append(&cache, 1, 100, &[50]);

@@ -206,6 +206,22 @@ fn a_read_at_any_offset_uses_the_read_cache_exactly_for_the_appends_that_bypasse
 }
 
 #[test]
+fn a_read_spans_the_appends_in_the_read_cache_whatever_their_sizes() {
+    let (mut rig, mut generator, mut bytes) = (Rig::new(SimDisk::new(1)), EntryGenerator::new(), Vec::new());
+    rig.policy.segment_bytes = 6 << 20;
+    rig.store.cache.read_cache().set_bytes_max(64 << 20);
+    rig.log.set_uses_read_cache(true);
+    rig.log.set_bypasses_page_cache(true);
+    for count in [400, 100, 400, 100, 100] {
+        let entries = Vec::from_iter((0..count).map(|_| generator.batch(1, 700)));
+        rig.append(&entries);
+        entries.iter().for_each(|entry| bytes.extend_from_slice(&entry.data));
+    }
+    assert!(rig.try_read(0, 1 << 20, true).unwrap().unwrap().data == bytes);
+    assert_eq!(rig.store.cache.read_cache().hit_bytes(), bytes.len() as u64);
+}
+
+#[test]
 fn large_uncached_reads_bypass_the_page_cache_twice() {
     let rig = check_large_reads(Rig::new(SimDisk::new(1)));
     let buffers_in_use = |rig: &Rig| rig.store.cache.buffers.in_use();
