@@ -11,20 +11,33 @@ use crate::compare::one::number_at;
 use crate::process::eventually;
 use crate::topics::{alter, try_create_replicated};
 
-/// A load, which prepares new nodes and returns the cost of its measured part.
+/// A load.
 pub(super) struct Load {
     pub(super) name: &'static str,
     pub(super) title: &'static str,
     pub(super) uses_tls: bool,
-    pub(super) run: fn(&Nodes, &CostPlan) -> Counters,
+    pub(super) run: Run,
+}
+
+/// How a load prepares new nodes, and returns the cost of its measured part.
+pub(super) enum Run {
+    /// One round on one cluster.
+    Single(fn(&Nodes, &CostPlan) -> Counters),
+    /// All rounds on all clusters, by cluster. A long preparation then does not separate the runs that are compared.
+    Alternating(fn(&[Nodes], &CostPlan) -> Vec<Vec<Counters>>),
 }
 
 const fn load(name: &'static str, title: &'static str, run: fn(&Nodes, &CostPlan) -> Counters) -> Load {
-    Load { name, title, uses_tls: false, run }
+    Load { name, title, uses_tls: false, run: Run::Single(run) }
 }
 
 pub(super) const LOADS: [Load; 11] = [
-    load(JAVA, "Java producer and consumer, 10,000 keyed records of 1 KiB per second", java_clients),
+    Load {
+        name: JAVA,
+        title: "Java producer and consumer, 10,000 keyed records of 1 KiB per second",
+        uses_tls: false,
+        run: Run::Alternating(java_clients),
+    },
     load("small", "10,000 keyed records of 256 B per second", |nodes, plan| at_tail(nodes, plan, 0)),
     load("tail-1", "small records, and 1 group at the tail", |nodes, plan| at_tail(nodes, plan, 1)),
     load("tail-10", "small records, and 10 groups at the tail", |nodes, plan| at_tail(nodes, plan, 10)),
@@ -89,8 +102,8 @@ fn at_tail(nodes: &Nodes, plan: &CostPlan, groups: u32) -> Counters {
     cost_of(nodes, || produce_and_deliver(&at_rate(plan, 10_000)))
 }
 
-/// Measures nodes that have been running for a while, as the comparisons with Kafka do.
-fn java_clients(nodes: &Nodes, plan: &CostPlan) -> Counters {
+/// Leaves nodes as if they had been running for a while, as the comparisons with Kafka do.
+fn warm_up(nodes: &Nodes, plan: &CostPlan) {
     let small = "4194304";
     create_topic(
         nodes,
@@ -100,16 +113,28 @@ fn java_clients(nodes: &Nodes, plan: &CostPlan) -> Counters {
     let count = WARM_UP_SHARD_BYTES.min(plan.backlog_bytes) * u64::from(nodes.shard_count) / 1_024;
     nodes.bench(&format!("-t t --client native -c 4000 -s 1024 --batch-size 16384 -w 0s -n {count} -d 1h"));
     alter(&mut nodes.connect(), "t", &[("retention.bytes", "-1"), ("segment.bytes", "1073741824")]);
-    let settings = format!(
-        "topic=t rate=10000 producers=1 warmup=2 seconds={} bootstrap={}",
-        plan.load_duration.as_secs(),
-        nodes.address()
-    );
-    let (settings, mut clients) = (Vec::from_iter(settings.split(' ').map(str::to_owned)), Clients::start());
-    // The first run lets the clients compile their code.
-    clients.run_sampled(&settings, || ());
-    let (readings, report) = clients.run_sampled(&settings, || read(nodes));
-    cost_between(readings, ["/delivered/0", "/delivered/1"].map(|pointer| number_at(&report, pointer)))
+}
+
+fn java_clients(clusters: &[Nodes], plan: &CostPlan) -> Vec<Vec<Counters>> {
+    clusters.iter().for_each(|nodes| warm_up(nodes, plan));
+    let (mut clients, seconds) = (Clients::start(), plan.load_duration.as_secs());
+    let mut measure = |nodes: &Nodes| {
+        let settings = format!(
+            "topic=t rate=10000 producers=1 warmup=2 seconds={seconds} bootstrap={}",
+            nodes.address()
+        );
+        let settings = Vec::from_iter(settings.split(' ').map(str::to_owned));
+        let (readings, report) = clients.run_sampled(&settings, || read(nodes));
+        cost_between(readings, ["/delivered/0", "/delivered/1"].map(|pointer| number_at(&report, pointer)))
+    };
+    let mut runs = vec![Vec::new(); clusters.len()];
+    for round in 0..=plan.rounds {
+        for (nodes, runs) in clusters.iter().zip(&mut runs) {
+            // The first round lets the clients compile their code.
+            runs.extend(Some(measure(nodes)).filter(|_| round > 0));
+        }
+    }
+    runs
 }
 
 fn idle(nodes: &Nodes, plan: &CostPlan) -> Counters {

@@ -7,12 +7,12 @@ mod counters;
 mod loads;
 mod nodes;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use self::counters::{COUNTERS, CPU_TIME, Counters};
-use self::loads::{IDLE, JAVA, LOADS, Load};
-use self::nodes::Nodes;
+use self::loads::{IDLE, JAVA, LOADS, Run};
+use self::nodes::{Network, Nodes};
 use super::chart::{COST, Chart};
 use super::side::SystemKind;
 use super::table::{Table, format_number, median};
@@ -66,11 +66,25 @@ pub fn execute(plan: &CostPlan, mut log_progress: impl FnMut(&str)) -> Table {
         if load.name == JAVA {
             let _installed = toolchain::java_classes();
         }
+        let start = |network: &mut Network, column: usize| {
+            let ((_, server), shards) = columns[column];
+            Nodes::start(network, server, plan.nodes, shards, load.uses_tls)
+        };
         let mut runs = vec![Vec::new(); columns.len()];
-        for round in 1..=plan.rounds {
-            for (((label, server), shards), runs) in columns.iter().zip(&mut runs) {
-                log_progress(&format!("round {round}: {}, shards: {shards}{label}", load.name));
-                runs.push(measure(plan, load, server, *shards));
+        match load.run {
+            Run::Single(run) => {
+                for round in 1..=plan.rounds {
+                    for (column, ((label, _), shards)) in columns.iter().enumerate() {
+                        log_progress(&format!("round {round}: {}, shards: {shards}{label}", load.name));
+                        runs[column].push(Network::run(|network| run(&start(network, column), plan)));
+                    }
+                }
+            }
+            Run::Alternating(run) => {
+                log_progress(&format!("all rounds: {}", load.name));
+                runs = Network::run(|network| {
+                    run(&Vec::from_iter((0..columns.len()).map(|column| start(network, column))), plan)
+                });
             }
         }
         text += &rows(load.title, &runs);
@@ -96,13 +110,6 @@ fn add_line(chart: &mut Chart, name: &str, shard_counts: &[u16], runs_by_column:
 
 fn median_of(runs: &[Counters], counter: usize) -> f64 {
     median(&Vec::from_iter(runs.iter().map(|run| run[counter]))).unwrap_or(0.0)
-}
-
-/// Runs a load on new nodes. It gets a thread of its own, because that thread moves into the clients' network namespace.
-fn measure(plan: &CostPlan, load: &Load, server: &Path, shards: u16) -> Counters {
-    let run = || (load.run)(&Nodes::start(server, plan.nodes, shards, load.uses_tls), plan);
-    std::thread::scope(|scope| scope.spawn(run).join())
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Returns a row with the medians of each counter that is not zero throughout.

@@ -20,8 +20,8 @@ pub(super) const MEMORY_BYTES: u64 = 4 << 30;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(600);
 
-const CLIENT_NETWORK: &str = "10.78.0";
-const PEER_NETWORK: &str = "10.79.0";
+const CLIENT_NETWORK: &str = "10.78";
+const PEER_NETWORK: &str = "10.79";
 
 /// A running node.
 pub(super) struct Node {
@@ -51,10 +51,21 @@ pub(super) struct Nodes {
     directory: TempDir,
 }
 
-impl Nodes {
-    /// Moves the calling thread into a new namespace for the clients, and starts the nodes. With `uses_tls`, both the load
-    /// and the replication are encrypted.
-    pub(super) fn start(server: &Path, count: usize, shards: u16, uses_tls: bool) -> Self {
+/// The clients' namespace, with the bridges that connect all nodes.
+pub(super) struct Network {
+    /// The thread that is in the namespace.
+    thread: i32,
+    cluster_count: u8,
+}
+
+impl Network {
+    /// Runs `action` on a thread in a new namespace.
+    pub(super) fn run<T: Send>(action: impl FnOnce(&mut Self) -> T + Send) -> T {
+        std::thread::scope(|scope| scope.spawn(|| action(&mut Self::enter())).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    fn enter() -> Self {
         // SAFETY: unshare and gettid take no pointers. Only this thread and its later children change their namespace.
         let (result, thread) = unsafe { (libc::unshare(libc::CLONE_NEWNET), libc::gettid()) };
         assert_eq!(
@@ -64,13 +75,29 @@ impl Nodes {
             std::io::Error::last_os_error()
         );
         let bridges = format!(
-            "ip link add clients up type bridge; ip link add peers up type bridge; ip addr add {CLIENT_NETWORK}.100/24 dev clients"
+            "ip link add clients up type bridge; ip link add peers up type bridge; ip addr add {CLIENT_NETWORK}.0.1/16 dev clients"
         );
         run("ip", Command::new("sh").args(["-ec", &bridges]));
+        Self { thread, cluster_count: 0 }
+    }
+}
+
+impl Nodes {
+    /// Starts a cluster. With `uses_tls`, both the load and the replication are encrypted.
+    pub(super) fn start(
+        network: &mut Network,
+        server: &Path,
+        count: usize,
+        shards: u16,
+        uses_tls: bool,
+    ) -> Self {
+        network.cluster_count += 1;
+        let (cluster, thread) = (network.cluster_count, network.thread);
         let directory = paths::scratch("cost");
         if uses_tls {
-            let nodes = (1..=count)
-                .map(|id| format!("--node={id}={CLIENT_NETWORK}.{id}:9093,{PEER_NETWORK}.{id}:5001"));
+            let nodes = (1..=count).map(|id| {
+                format!("--node={id}={CLIENT_NETWORK}.{cluster}.{id}:9093,{PEER_NETWORK}.{cluster}.{id}:5001")
+            });
             let mut command = Command::new(server);
             run(
                 "security init",
@@ -80,13 +107,13 @@ impl Nodes {
         let start = |id| {
             let mut command = Command::new("unshare");
             command
-                .args(["--net", "sh", "-ec", &network_script(id, thread)])
+                .args(["--net", "sh", "-ec", &network_script(cluster, id, thread)])
                 .arg(server)
                 .current_dir(&directory);
-            command.args(node_flags(id, count, shards, uses_tls).split_whitespace());
+            command.args(node_flags(cluster, id, count, shards, uses_tls).split_whitespace());
             let log = directory.path().join(format!("node-{id}.log"));
             let process = Process::start(&format!("node {id}"), &mut command, &log).expect("unshare starts");
-            Node { process, host: format!("{CLIENT_NETWORK}.{id}") }
+            Node { process, host: format!("{CLIENT_NETWORK}.{cluster}.{id}") }
         };
         let mut nodes = Vec::from_iter((1..=count).map(start));
         for (id, node) in (1..).zip(&mut nodes) {
@@ -149,18 +176,18 @@ impl Nodes {
 }
 
 /// Returns a script that connects its namespace to the bridges of `hub_thread`, and then runs its arguments.
-fn network_script(id: usize, hub_thread: i32) -> String {
+fn network_script(cluster: u8, id: usize, hub_thread: i32) -> String {
     let links = [("clients", CLIENT_NETWORK), ("peers", PEER_NETWORK)].map(|(name, network)| {
         format!(
-            "ip link add {name} type veth peer name {name}{id} netns {hub_thread}; ip addr add {network}.{id}/24 dev {name}; \
-             ip link set {name} up; nsenter --target {hub_thread} --net ip link set {name}{id} up master {name}; "
+            "ip link add {name} type veth peer name {name}{cluster}-{id} netns {hub_thread}; ip addr add {network}.{cluster}.{id}/16 dev {name}; \
+             ip link set {name} up; nsenter --target {hub_thread} --net ip link set {name}{cluster}-{id} up master {name}; "
         )
     });
     format!("ip link set lo up; {}exec \"$0\" \"$@\"", links.concat())
 }
 
-fn node_flags(id: usize, count: usize, shards: u16, uses_tls: bool) -> String {
-    let host = format!("{CLIENT_NETWORK}.{id}");
+fn node_flags(cluster: u8, id: usize, count: usize, shards: u16, uses_tls: bool) -> String {
+    let host = format!("{CLIENT_NETWORK}.{cluster}.{id}");
     // Many more shards than cores must not cause elections, which would be counted too.
     let mut flags = format!(
         "start --node-id {id} --data-dir data-{id} --shards {shards} --memory {}MiB --election-timeout-ms 3000 \
@@ -169,10 +196,10 @@ fn node_flags(id: usize, count: usize, shards: u16, uses_tls: bool) -> String {
         MEMORY_BYTES >> 20
     );
     if count > 1 {
-        flags += &format!(" --raft {PEER_NETWORK}.{id}:5001");
-        flags.extend(
-            (1..=count).map(|id| format!(" --peer {id}={CLIENT_NETWORK}.{id}:9092,{PEER_NETWORK}.{id}:5001")),
-        );
+        flags += &format!(" --raft {PEER_NETWORK}.{cluster}.{id}:5001");
+        flags.extend((1..=count).map(|id| {
+            format!(" --peer {id}={CLIENT_NETWORK}.{cluster}.{id}:9092,{PEER_NETWORK}.{cluster}.{id}:5001")
+        }));
     }
     if uses_tls {
         let files = format!("tls/node-{id}");
