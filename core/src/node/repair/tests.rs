@@ -136,7 +136,7 @@ fn run(disk: &SimDisk, accept_loss: bool) -> Result<Report, RepairError> {
 }
 
 pub(super) fn recover_wal(disk: &SimDisk) -> Recovered {
-    recover(disk, &wal_config()).unwrap()
+    chronik_wal::recovery::recover(disk, &wal_config()).unwrap()
 }
 
 #[test]
