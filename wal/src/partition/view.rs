@@ -41,6 +41,8 @@ pub(super) struct LogView {
     /// The read cache and the segment's id, if the view may use that cache.
     read_cache: Option<(Arc<ReadCache>, u64)>,
     is_in_read_cache: bool,
+    /// Whether `loaded` is a copy of several runs of the read cache, which counts against no limit.
+    is_joined: bool,
     /// Where the read cache begins or ceases to have the bytes. A read ends there.
     source_end: u64,
     /// For a consumer's read through the mapping: the file's modification time, and the bytes that need no verification.
@@ -61,6 +63,7 @@ impl LogView {
             loaded: None,
             read_cache: None,
             is_in_read_cache: false,
+            is_joined: false,
             source_end: u64::MAX,
             trusted: None,
         }
@@ -115,7 +118,7 @@ impl LogView {
             return;
         };
         if let Some(joined) = cache.join(*segment, position, bytes_max.min((self.end - position) as usize)) {
-            (self.source_end, self.loaded) = (joined.range.end, Some(joined));
+            (self.source_end, self.loaded, self.is_joined) = (joined.range.end, Some(joined), true);
         }
     }
 
@@ -227,7 +230,9 @@ impl LogView {
         }
         assert!(range.end <= self.end, "only written bytes are handed out");
         if let Some((bytes, range)) = self.loaded(&range) {
-            return bytes.slice(range);
+            // A response counts only its own bytes, so it must not keep many more alive.
+            let is_small_part = self.is_joined && range.len() < bytes.len() / 2;
+            return if is_small_part { Bytes::copy_from_slice(&bytes[range]) } else { bytes.slice(range) };
         }
         Bytes::from_owner(self.map.pin_range(to_usize(range)))
     }

@@ -219,6 +219,12 @@ fn a_read_spans_the_appends_in_the_read_cache_whatever_their_sizes() {
     }
     assert!(rig.try_read(0, 1 << 20, true).unwrap().unwrap().data == bytes);
     assert_eq!(rig.store.cache.read_cache().hit_bytes(), bytes.len() as u64);
+    // As at an open transaction, the read ends long before its byte limit.
+    let job = rig.log.read(KafkaOffset(0), KafkaOffset(1), 1 << 20, true).unwrap();
+    let FileDone::Read(Ok(read)) = job.run(&*rig.disk) else { panic!("the read has failed") };
+    assert!(!read.data.is_empty() && bytes.starts_with(&read.data));
+    let data = read.data.try_into_mut().unwrap();
+    assert!(data.capacity() < 2 * data.len(), "{} bytes keep {} alive", data.len(), data.capacity());
 }
 
 #[test]
