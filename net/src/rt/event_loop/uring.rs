@@ -23,6 +23,9 @@ use super::ready::Direction;
 const COMPLETION_QUEUE_FACTOR: usize = 8;
 /// Operation number of a cancellation request, whose completion is ignored.
 const CANCELLATION_NUMBER: u64 = u64::MAX;
+/// Flag added to the number of a poll. Some kernels would otherwise match its cancellation with a completed disk operation that
+/// had the same number.
+const POLL_FLAG: u64 = 1 << 60;
 
 pub(super) struct Uring {
     ring: IoUring,
@@ -53,7 +56,9 @@ impl Uring {
                 // Multishot polls have no feature flag, but came with the same kernel as this one.
                 let is_multishot =
                     *direction == Direction::Signal && self.ring.params().is_feature_resource_tagging();
-                opcode::PollAdd::new(types::Fd(*descriptor), direction.events()).multi(is_multishot).build()
+                let poll = opcode::PollAdd::new(types::Fd(*descriptor), direction.events());
+                self.push(poll.multi(is_multishot).build().user_data(number | POLL_FLAG));
+                return Ok(());
             }
             IoOperation::Open(path) => {
                 let flags = libc::O_WRONLY | libc::O_DIRECT | libc::O_CLOEXEC;
@@ -115,7 +120,7 @@ impl Uring {
     /// Cancels a readiness poll, which then completes immediately.
     pub(super) fn cancel_poll(&mut self, number: u64) {
         // `PollRemove` fails while the kernel reports an event, which would leave a multishot poll active.
-        self.push(opcode::AsyncCancel::new(number).build().user_data(CANCELLATION_NUMBER));
+        self.push(opcode::AsyncCancel::new(number | POLL_FLAG).build().user_data(CANCELLATION_NUMBER));
     }
 
     /// Submits the queued entries and appends the available completions to `completed`.
@@ -157,7 +162,7 @@ impl Uring {
             _ => {
                 completed.extend(self.ring.completion().map(|entry| {
                     let flag = if cqueue::more(entry.flags()) { SIGNAL_FLAG } else { 0 };
-                    (entry.user_data() | flag, entry.result())
+                    (entry.user_data() & !POLL_FLAG | flag, entry.result())
                 }));
                 Ok(())
             }
