@@ -103,6 +103,33 @@ fn a_session_reads_each_record_of_a_backlog_once_and_rotates_its_partitions() {
 }
 
 #[test]
+fn a_partition_whose_batch_does_not_fit_becomes_the_first_of_its_session() {
+    let _machine = lock::machine_shared();
+    let mut broker = start("batch-does-not-fit", Options::default());
+    fill(&broker, 8, 10_000);
+    in_memory_and_in_files(&mut broker, |_, connection| {
+        // Each pair of limits leaves some partition a few bytes, but less than a batch.
+        for (partition_bytes, max_bytes) in [(12_000, 25_000), (5_000, 12_000), (5_000, 1 << 20)] {
+            for count in [3, 7] {
+                let mut changed = Vec::from_iter(from_start().take(count));
+                let (mut waiting, mut session_id) = (BTreeMap::from_iter(changed.clone()), 0);
+                for session_epoch in 0..count as i32 {
+                    let request = request(changed.drain(..), partition_bytes, max_bytes);
+                    let response =
+                        connection.fetch_all(&FetchRequest { session_id, session_epoch, ..request }).unwrap();
+                    session_id = response.session_id;
+                    for (partition, offsets) in served(&response) {
+                        waiting.remove(&partition);
+                        changed.push((partition, offsets[offsets.len() - 1] + 1));
+                    }
+                }
+                assert!(waiting.is_empty(), "{partition_bytes} and {max_bytes} bytes starve {waiting:?}");
+            }
+        }
+    });
+}
+
+#[test]
 fn only_the_first_batch_of_a_response_exceeds_the_limits() {
     let _machine = lock::machine_shared();
     let mut broker = start("first-batch", Options::default());

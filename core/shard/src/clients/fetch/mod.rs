@@ -446,7 +446,8 @@ impl ClientRequests {
                     self.read_aheads.start_next(context, &pending.slice.items[index], &read);
                     remainder = Some(SegmentRemainder::of(&read));
                     pending.file_reads.insert(index, (read.data.len(), read.next_offset));
-                    outcome.records = vec![read.data];
+                    // A partition whose batch did not fit must not count as served, or it would never become the first.
+                    outcome.records = Vec::from_iter(Some(read.data).filter(|data| !data.is_empty()));
                 }
                 // The segment was deleted meanwhile. Read the item again; its offset is then below the log
                 // start.
