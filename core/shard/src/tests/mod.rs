@@ -11,6 +11,7 @@ mod congestion;
 mod controller;
 mod creation;
 mod deletions;
+mod displaced;
 mod distant_replica;
 mod elections;
 mod failover;

@@ -30,8 +30,10 @@ pub(super) struct ReadPosition<'a> {
     pub(super) rack: Option<&'a str>,
     /// The bytes that the part's other items hold or are reading.
     pub(super) used_bytes: usize,
-    /// Whether no other item has records or is being read.
+    /// Whether no earlier item has records or is being read.
     pub(super) is_empty: bool,
+    /// Whether the part starts no other read until this one has completed.
+    pub(super) is_only_read: bool,
 }
 
 impl ReadPosition<'_> {
@@ -52,9 +54,12 @@ impl ReadPosition<'_> {
         Range { start: from, end: below }: Range<KafkaOffset>,
     ) -> FileRead {
         let ReadParams { max_bytes, at_least_one, .. } = self.params(item);
-        // A part's first read may return one batch that is larger than a read, if the client's limits allow it.
-        let max_bytes =
-            if self.is_empty && !at_least_one { max_bytes } else { max_bytes.min(FILE_READ_BYTES_MAX) };
+        // A part's first or only read may return one batch that is larger than a read, if the client's limits allow it.
+        let max_bytes = if (self.is_empty || self.is_only_read) && !at_least_one {
+            max_bytes
+        } else {
+            max_bytes.min(FILE_READ_BYTES_MAX)
+        };
         FileRead { fetch, item: index, group: item.group, from, below, max_bytes, at_least_one }
     }
 }

@@ -7,11 +7,12 @@
 //! read ahead (`read_ahead.rs`). Tiered records come from a cache, and a fetch waits for them as it does for new
 //! records (`remote.rs`). Partitions that have not changed are not read at all (`watch.rs`, `waking.rs`), nor are those whose new
 //! batches a consumer was handed (`appended.rs`). Shards share
-//! the size limit of a response (`deferral.rs`, `grants.rs`).
+//! the size limit of a response (`deferral.rs`, `grants.rs`). No partition keeps another from its records (`displaced.rs`).
 
 mod appended;
 mod available_bytes;
 mod deferral;
+mod displaced;
 mod grants;
 mod read_ahead;
 mod remote;
@@ -21,6 +22,7 @@ mod waking;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use chronik_net_codec::ErrorCode;
@@ -85,6 +87,8 @@ pub struct PendingFetch {
     /// The items whose present outcome takes its records from a file.
     file_items: BTreeSet<usize>,
     deferred_reads: BTreeMap<usize, DeferredRead>,
+    /// The items after the first file read that have not been considered for another read.
+    displaced_items: Range<usize>,
 }
 
 impl PendingFetch {
@@ -159,7 +163,13 @@ impl ClientRequests {
         let (mut advanced_items, mut deferred_reads) = (BTreeSet::new(), BTreeMap::new());
         for index in 0..slice.items.len() {
             let mut item = slice.items[index];
-            let position = ReadPosition { slice: &slice, rack: rack.as_deref(), used_bytes, is_empty };
+            let position = ReadPosition {
+                slice: &slice,
+                rack: rack.as_deref(),
+                used_bytes,
+                is_empty,
+                is_only_read: false,
+            };
             let (source, deferred) = self.read_or_defer(context, &mut item, position);
             let outcome = match source {
                 Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => outcome,
@@ -193,6 +203,7 @@ impl ClientRequests {
         let has_changed_partitions =
             slice.awaited_notifications().is_some_and(|notifications| !notifications.wait(call));
         let deadline_ms = context.now.mono_ms + remote::effective_max_wait_ms(context, &slice);
+        let displaced_items = reads.first().map_or(0..0, |read: &FileRead| read.item + 1..outcomes.len());
         let mut pending = PendingFetch {
             call,
             slice,
@@ -210,6 +221,7 @@ impl ClientRequests {
             file_reads: BTreeMap::new(),
             file_items: BTreeSet::new(),
             deferred_reads,
+            displaced_items,
         };
         let indexes = 0..pending.outcomes.len();
         pending.available_bytes =
@@ -508,6 +520,7 @@ impl ClientRequests {
     }
 
     pub(crate) fn try_complete_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
+        self.read_displaced(context, fetch);
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         let reading_bytes =
             (pending.reads_in_flight * FILE_READ_BYTES_MAX).min(pending.slice.max_bytes as usize);
@@ -596,7 +609,7 @@ impl ClientRequests {
         let indexes: Vec<usize> = indexes.map(|(index, _)| index).collect();
         let mut bytes = pending.bytes();
         for index in indexes {
-            bytes = self.read_item_again(context, fetch, index, bytes);
+            bytes = self.read_item_again(context, fetch, index, bytes, false);
         }
     }
 
@@ -608,11 +621,17 @@ impl ClientRequests {
         fetch: u64,
         index: usize,
         bytes: usize,
+        is_only_read: bool,
     ) -> usize {
         let Some(pending) = self.fetches.get(&fetch) else { return bytes };
         let used_bytes = bytes - pending.outcomes[index].bytes();
         let (mut item, rack) = (pending.slice.items[index], pending.rack.as_deref());
-        let position = ReadPosition { slice: &pending.slice, rack, used_bytes, is_empty: used_bytes == 0 };
+        // An item that continues behind a gap does not lose its rank to the later ones.
+        let is_empty = used_bytes == 0
+            || pending.advanced_items.contains(&index)
+                && pending.file_items.range(..index).next().is_none()
+                && pending.outcomes[..index].iter().all(|outcome| outcome.records.is_empty());
+        let position = ReadPosition { slice: &pending.slice, rack, used_bytes, is_empty, is_only_read };
         let (source, deferred) = self.read_or_defer(context, &mut item, position);
         let (outcome, read) = match source {
             Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => (outcome, None),
