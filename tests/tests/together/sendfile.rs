@@ -1,13 +1,17 @@
-//! A backlog in the page cache is sent with `sendfile` to remote consumers, and copied for local ones.
+//! A backlog in the page cache is sent with `sendfile` to remote consumers, and copied for local ones. A restart does
+//! not change what has been sent.
 
 use std::time::Duration;
 
 use chronik_net::codec::ErrorCode;
 use chronik_net::rt::executor::Runtime;
 use chronik_tests::broker::{Broker, Options};
-use chronik_tests::lock;
 use chronik_tests::process::eventually;
-use chronik_tests::records::{batch, read_all};
+use chronik_tests::records::{batch, now_ms, read_all};
+use chronik_tests::topics::create;
+use chronik_tests::{http, lock};
+use chronik_wal::batch::{batches, check_crc};
+use chronik_wal::records::BatchBuilder;
 
 const TOPIC: &str = "backlog";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,4 +79,49 @@ fn a_consumer_on_the_same_host_gets_copies() {
     // `sendfile` would show in every run, and a stray file write only in some.
     let sent = (0..3).map(|_| read_backlog(&mut broker, Runtime::Ring)).min().unwrap();
     assert!(sent < RECORD_BYTES, "{sent} bytes were sent with sendfile");
+}
+
+#[test]
+fn a_restart_does_not_change_a_response_that_is_still_in_a_socket() {
+    let _machine = lock::machine_shared();
+    let options = Options { host: "127.0.0.2", ..Options::default() }.kafka("log.cleaner.backoff.ms", "100");
+    let mut broker = Broker::start_with("sendfile-restart", options);
+    let mut connection = broker.connect();
+    create(&mut connection, TOPIC, 1, &[("cleanup.policy", "compact"), ("segment.ms", "600000")]);
+    let mut produce = |timestamp, value_bytes| {
+        let mut builder = BatchBuilder::new();
+        builder.push(timestamp, Some(b"key"), Some(&vec![7; value_bytes]));
+        assert_eq!(connection.produce(TOPIC, 0, builder.build().unwrap()).unwrap().error, ErrorCode::None);
+    };
+    // Compaction writes a checkpoint, at which each recovery truncates the active segment.
+    produce(now_ms() - 3_600_000, 100);
+    produce(now_ms(), 100);
+    eventually("compaction has run", TIMEOUT, || {
+        http::metric(&broker.admin_address(), "chronik_compactions_total") > 0.0
+    });
+    (0..5).for_each(|_| produce(now_ms(), 14_000));
+    broker.stop_cleanly();
+    broker.restart();
+    let mut connection = broker.connect();
+    connection.ensure_topic(TOPIC);
+    eventually("the file has all batches again", TIMEOUT, || {
+        connection.fetch(TOPIC, 0, 1, 0).unwrap().records.first().is_some_and(|chunk| chunk.len() > 70_000)
+    });
+    // Puts the segment into the page cache.
+    let path = broker.first_segment(TOPIC, 0).with_file_name(format!("{:020}.log", 1));
+    std::fs::read(path).unwrap();
+    let header = connection.send_fetch(TOPIC, 0, 1, 0).unwrap();
+    let mut buffer = vec![0; 70_000];
+    eventually("the response has arrived", TIMEOUT, || {
+        connection.stream().peek(&mut buffer).unwrap() == buffer.len()
+    });
+    broker.stop_cleanly();
+    broker.restart();
+    let records = connection.fetch_response(&header).unwrap().records.concat();
+    assert_eq!(
+        batches(&records)
+            .filter(|batch| batch.as_ref().is_ok_and(|(_, bytes)| check_crc(bytes).is_ok()))
+            .count(),
+        6
+    );
 }

@@ -358,6 +358,10 @@ impl Mapping for ScheduledMapping {
         self.inner.resident_bytes(range)
     }
 
+    fn set_sendable_len(&self, len: usize) {
+        self.inner.set_sendable_len(len);
+    }
+
     fn modified(&self) -> Option<std::time::SystemTime> {
         self.inner.modified()
     }

@@ -231,6 +231,10 @@ pub trait Mapping: Send + Sync {
         None
     }
 
+    /// Sets how many bytes from the start may be sent with `sendfile`. By default, all may.
+    #[doc(hidden)]
+    fn set_sendable_len(&self, _len: usize) {}
+
     /// Whether the mapping is empty.
     fn is_empty(&self) -> bool {
         self.len() == 0

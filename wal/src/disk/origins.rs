@@ -10,37 +10,55 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 
-/// Length and file of each mapping, by its address. The table keeps no descriptor open.
-static MAPPINGS: RwLock<BTreeMap<usize, (usize, Weak<File>)>> = RwLock::new(BTreeMap::new());
+/// The origin of each mapping, by its address.
+static MAPPINGS: RwLock<BTreeMap<usize, Arc<Origin>>> = RwLock::new(BTreeMap::new());
+
+struct Origin {
+    /// How many bytes from the start of the mapping may be sent from the file.
+    sendable_len: AtomicUsize,
+    /// The table keeps no descriptor open.
+    file: Weak<File>,
+}
 
 /// A mapping's row in the table. Must be dropped before the mapping.
-pub(super) struct Registration(usize);
+pub(super) struct Registration {
+    address: usize,
+    len: usize,
+    origin: Arc<Origin>,
+}
 
 impl Registration {
     /// Registers a mapping of the first `len` bytes of `file`.
     pub(super) fn new(address: usize, len: usize, file: &Arc<File>) -> Self {
-        MAPPINGS.write().unwrap_or_else(PoisonError::into_inner).insert(address, (len, Arc::downgrade(file)));
-        Self(address)
+        let origin = Arc::new(Origin { sendable_len: len.into(), file: Arc::downgrade(file) });
+        MAPPINGS.write().unwrap_or_else(PoisonError::into_inner).insert(address, Arc::clone(&origin));
+        Self { address, len, origin }
+    }
+
+    pub(super) fn set_sendable_len(&self, len: usize) {
+        self.origin.sendable_len.store(len.min(self.len), Ordering::Release);
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        MAPPINGS.write().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        MAPPINGS.write().unwrap_or_else(PoisonError::into_inner).remove(&self.address);
     }
 }
 
 /// Returns the file that `bytes` are mapped from, and their position in it. Returns none for other memory, for a
-/// file that has been closed, and while the table is being changed.
+/// file that has been closed, for bytes that a recovery may change, and while the table is being changed.
 #[must_use]
 pub fn backing_file_of(bytes: &[u8]) -> Option<(Arc<File>, u64)> {
     let address = bytes.as_ptr().addr();
     let mappings = MAPPINGS.try_read().ok()?;
-    let (start, (len, file)) = mappings.range(..=address).next_back()?;
+    let (start, origin) = mappings.range(..=address).next_back()?;
     let position = address - start;
-    (position + bytes.len() <= *len).then(|| file.upgrade())?.map(|file| (file, position as u64))
+    let is_sendable = position + bytes.len() <= origin.sendable_len.load(Ordering::Acquire);
+    is_sendable.then(|| origin.file.upgrade())?.map(|file| (file, position as u64))
 }
 
 #[cfg(test)]

@@ -328,7 +328,7 @@ impl DiskFile for OsFile {
         let map = MmapOptions::new().len(len).map_raw_read_only(&self.file)?;
         let registration = Registration::new(map.as_ptr().addr(), len, &self.file);
         let file = Arc::downgrade(&self.file);
-        Ok(Arc::new(OsMapping { _registration: registration, map, file, has_readahead: Mutex::new(true) }))
+        Ok(Arc::new(OsMapping { registration, map, file, has_readahead: Mutex::new(true) }))
     }
 
     fn is_unused(&self) -> io::Result<bool> {
@@ -357,7 +357,7 @@ impl WritableMapping for MmapMut {
 /// A shared read-only mapping.
 struct OsMapping {
     // ORDER: dropped before the mapping.
-    _registration: Registration,
+    registration: Registration,
     map: MmapRaw,
     file: Weak<File>,
     /// Locked while the kernel's setting changes, so that both agree.
@@ -371,6 +371,10 @@ impl OsMapping {
 }
 
 impl Mapping for OsMapping {
+    fn set_sendable_len(&self, len: usize) {
+        self.registration.set_sendable_len(len);
+    }
+
     fn len(&self) -> usize {
         self.map.len()
     }

@@ -82,6 +82,10 @@ impl MappedLog {
         self.map.resident_bytes(range)
     }
 
+    pub(super) fn set_sendable_len(&self, len: usize) {
+        self.map.set_sendable_len(len);
+    }
+
     pub(super) fn modified(&self) -> Option<SystemTime> {
         self.map.modified()
     }

@@ -163,6 +163,9 @@ pub struct PartitionLog {
     is_created: bool,
     dirty: DirtyFiles,
     synced: FlushPoint,
+    /// The earliest point at which a recovery may truncate the files: that of the durable checkpoint, or else of the first sync.
+    /// Without either, a recovery unlinks the files or truncates them beyond what is written now.
+    earliest_cut: Option<FlushPoint>,
     pending_job: Option<Pending>,
     /// Offsets of the producer snapshots on disk.
     snapshots: BTreeSet<KafkaOffset>,
@@ -204,6 +207,7 @@ impl PartitionLog {
             is_created: false,
             dirty: DirtyFiles::default(),
             synced: FlushPoint::default(),
+            earliest_cut: None,
             pending_job: None,
             snapshots: BTreeSet::new(),
             durable_snapshot_offset: None,
@@ -245,6 +249,14 @@ impl PartitionLog {
     #[must_use]
     pub fn synced(&self) -> FlushPoint {
         self.synced
+    }
+
+    /// Records that a checkpoint with this point is durable. Internal.
+    #[doc(hidden)]
+    pub fn on_checkpoint_durable(&mut self, point: FlushPoint) {
+        if self.start.index < point.index && point.index <= self.synced.index {
+            self.earliest_cut = Some(point);
+        }
     }
 
     /// Returns the start of the files.

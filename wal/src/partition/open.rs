@@ -221,7 +221,7 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, checkpoint: FlushPoint) -> Re
     let header = log.segments[0].summary.header;
     let (index, term) = (RaftIndex(header.first_index.0 - 1), header.previous_term);
     log.start = LogStart { index, term, offset: log.start.offset, base_offset: header.base_offset };
-    log.synced = checkpoint;
+    (log.synced, log.earliest_cut) = (checkpoint, Some(checkpoint));
     log.allocated_to = log.direct_writes.end;
     assert_eq!(log.written(), checkpoint, "the files end at the checkpoint");
     log.snapshots = listing.snapshots;

@@ -55,6 +55,8 @@ pub(super) struct SegmentView {
     pub(super) files: Arc<SegmentFiles>,
     pub(super) summary: SegmentSummary,
     pub(super) is_active: bool,
+    /// The length up to which no recovery changes the `.log` file.
+    stable_bytes: u64,
     pub(super) non_batch_entries: Arc<Vec<NonBatchEntry>>,
     terms: Arc<Vec<TermRun>>,
 }
@@ -117,6 +119,8 @@ impl SegmentView {
             .cache
             .map(disk, &self.files, bytes, self.is_active)
             .map_err(|error| self.read_error(&path, error))?;
+        // A socket keeps the pages of `sendfile` even after this process has ended, and a truncation zeroes them.
+        map.set_sendable_len(usize::try_from(self.stable_bytes).unwrap_or(0));
         Ok(LogView::new(map, path, bytes))
     }
 
@@ -442,7 +446,13 @@ impl PartitionLog {
 
     pub(super) fn segment_view(&self, number: usize) -> Option<SegmentView> {
         let segment = self.segments.get(number)?;
+        let stable_bytes = match self.earliest_cut {
+            Some(cut) if cut.segment_base < segment.summary.header.base_offset => 0,
+            Some(cut) if cut.segment_base == segment.summary.header.base_offset => cut.position,
+            _ => segment.summary.log_bytes,
+        };
         Some(SegmentView {
+            stable_bytes,
             cache: Arc::clone(&self.store.cache),
             files: Arc::clone(&segment.files),
             summary: segment.summary,

@@ -185,6 +185,8 @@ impl PartitionLog {
         if self.is_busy() || point == self.synced {
             return None;
         }
+        self.earliest_cut =
+            self.earliest_cut.filter(|cut| cut.next_offset <= point.next_offset).or(Some(point));
         let active = self.segments.back().map(|segment| segment.files.id);
         let mut dirty = std::mem::take(&mut self.dirty);
         let mut files = Vec::new();

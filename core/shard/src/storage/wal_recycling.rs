@@ -36,8 +36,8 @@ const REWRITE_BYTES_MAX: u64 = 1 << 30;
 /// The progress of WAL recycling.
 #[derive(Debug, Default)]
 pub struct Recycling {
-    /// The WAL write of the last checkpoint, until it has been used to release a segment.
-    checkpoint: Option<WalWriteNumber>,
+    /// The WAL write and the points of the last checkpoint, until it has been used to release a segment.
+    checkpoint: Option<(WalWriteNumber, Vec<(RaftGroupId, FlushPoint)>)>,
     /// When the oldest segment's dependencies are checked next. With thousands of Raft groups the check is
     /// not cheap.
     check_at_ms: u64,
@@ -47,9 +47,14 @@ impl Storage {
     /// Advances recycling, if the WAL needs a free segment.
     pub(crate) fn recycle(&mut self, context: &mut ShardContext) {
         context.wal.set_release_suspended(self.is_corruption_in_wal(context));
-        if let Some(write_number) = self.recycling.checkpoint {
-            if context.wal.durable_write() < write_number {
+        if let Some((write_number, points)) = &self.recycling.checkpoint {
+            if context.wal.durable_write() < *write_number {
                 return;
+            }
+            for (group, point) in points {
+                if let Some(partition) = context.partitions.get_mut(group) {
+                    partition.files.on_checkpoint_durable(*point);
+                }
             }
             self.recycling.checkpoint = None;
             match context.wal.release_oldest() {
@@ -150,8 +155,8 @@ impl Storage {
             .collect();
         context.wal.put_checkpoint(&points);
         let write_number = context.wal.filling_turn();
-        self.recycling.checkpoint = Some(write_number);
         self.compactor.checkpoint_written(write_number, &points);
         self.direct_writes.checkpoint_written(write_number, &points);
+        self.recycling.checkpoint = Some((write_number, points));
     }
 }

@@ -475,3 +475,36 @@ fn a_batch_that_was_verified_is_verified_again_after_its_file_has_changed() {
     file.write_all_at(b"other", 200_000).unwrap();
     assert!(!is_readable());
 }
+
+#[test]
+fn only_bytes_that_no_recovery_changes_are_sent_from_their_file() {
+    let root = tempfile::tempdir().unwrap();
+    let store = FileStore { data_dir: root.path().join("data"), ..store() };
+    let (mut rig, mut generator) =
+        (Rig::with_store(Arc::new(crate::disk::OsDisk), store), EntryGenerator::new());
+    rig.policy.segment_bytes = 5_000;
+    let mut append = |rig: &mut Rig| (0..4).for_each(|_| rig.append(&[generator.batch(1, 1_500)]));
+    let sendable = |rig: &Rig| {
+        Vec::from_iter((0..rig.log.written().next_offset.0).filter(|offset| {
+            let data = rig.try_read(*offset, 1, true).unwrap().unwrap().data;
+            // Another test may hold the table's lock for a moment.
+            (0..100_000).any(|_| crate::disk::backing_file_of(&data).is_some())
+        }))
+    };
+    append(&mut rig);
+    assert_eq!(sendable(&rig), [0, 1, 2, 3], "a recovery would unlink the files");
+    let first = rig.sync();
+    append(&mut rig);
+    let second = rig.sync();
+    append(&mut rig);
+    assert_eq!(sendable(&rig), [0, 1, 2, 3], "a checkpoint may record the first sync");
+    rig.log.on_checkpoint_durable(first);
+    assert_eq!(sendable(&rig), [0, 1, 2, 3]);
+    rig.log.on_checkpoint_durable(second);
+    assert_eq!(sendable(&rig), Vec::from_iter(0..8));
+    rig.reopen(second, LogStart::default());
+    generator = EntryGenerator::new();
+    let entries = Vec::from_iter((0..12).map(|_| generator.batch(1, 1_500)));
+    rig.append(&entries[8..]);
+    assert_eq!(sendable(&rig), Vec::from_iter(0..8));
+}
