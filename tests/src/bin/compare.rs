@@ -36,7 +36,8 @@ struct Arguments {
         value_parser = PossibleValuesParser::new(load_names()))]
     loads: Vec<String>,
     /// Instead of comparing with Kafka, count what fixed loads cost chronik with each number of --shards. Needs root.
-    /// --only selects one load: java, small, tail-1, tail-10, large, tls, lag, backlog, cached, idle or compaction.
+    /// --only selects loads, separated by commas: java, small, tail-1, tail-10, large, tls, lag, backlog, cached, idle,
+    /// compaction.
     #[arg(long, group = "compared")]
     cost: bool,
     /// Numbers of shards for --cost, separated by commas.
@@ -92,7 +93,10 @@ fn main() {
         baseline: arguments.baseline.and_then(|path| path.canonicalize().ok()),
     };
     let is_known = match arguments.cost {
-        true => plan.only_group.as_deref().is_none_or(|only| cost::load_names().contains(&only)),
+        true => plan
+            .only_group
+            .as_deref()
+            .is_none_or(|only| only.split(',').all(|name| cost::load_names().contains(&name))),
         false => !groups(&plan).is_empty(),
     };
     if !is_known {
@@ -110,16 +114,9 @@ fn main() {
 }
 
 fn measure_cost(plan: Plan, shard_counts: Vec<u16>) -> Table {
-    let Plan {
-        nodes,
-        rounds,
-        load_duration,
-        restart_bytes: backlog_bytes,
-        only_group: only_load,
-        baseline,
-        ..
-    } = plan;
-    let plan = CostPlan { nodes, shard_counts, rounds, load_duration, backlog_bytes, only_load, baseline };
+    let Plan { nodes, rounds, load_duration, restart_bytes: backlog_bytes, only_group, baseline, .. } = plan;
+    let only_loads = only_group.iter().flat_map(|only| only.split(',')).map(str::to_owned).collect();
+    let plan = CostPlan { nodes, shard_counts, rounds, load_duration, backlog_bytes, only_loads, baseline };
     cost::execute(&plan, report)
 }
 

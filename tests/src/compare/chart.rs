@@ -18,7 +18,6 @@ const COLOURS: [&str; 10] =
 /// What a chart shows.
 #[derive(Debug)]
 pub(super) struct Subject {
-    pub(super) file: &'static str,
     pub(super) title: &'static str,
     x_title: &'static str,
     /// The factor between two ticks of the y axis.
@@ -28,7 +27,6 @@ pub(super) struct Subject {
 }
 
 pub(super) const LATENCY: Subject = Subject {
-    file: "latency.svg",
     title: "End-to-end p99 in ms, 100 partitions",
     x_title: "Records per second",
     y_factor: 10.0,
@@ -36,7 +34,6 @@ pub(super) const LATENCY: Subject = Subject {
 };
 
 pub(super) const COST: Subject = Subject {
-    file: "cost.svg",
     title: "CPU time of each load, as a multiple of that with the fewest shards",
     x_title: "Shards per node",
     y_factor: 2.0,

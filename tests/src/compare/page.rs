@@ -2,7 +2,6 @@
 //!
 //! A section lies between the lines `<!-- NAME -->` and `<!-- end -->`. The text outside it is never changed.
 
-use super::chart::Subject;
 use super::table::Table;
 use crate::broker::server_binary;
 use crate::paths;
@@ -45,8 +44,8 @@ pub fn publish(section: &str, arguments: &[String], table: &Table) -> Result<(),
         table.markdown_for_manual()
     );
     if let Some(svg) = table.chart.svg() {
-        let Subject { file, title, .. } = table.chart.subject;
-        write(path().with_file_name(file), svg)?;
+        let (file, title) = (format!("{section}.svg"), table.chart.subject.title);
+        write(path().with_file_name(&file), svg)?;
         text += &format!("\n![{title}]({file})\n");
     }
     write(path(), replace(&read()?, section, &text)?)

@@ -12,7 +12,7 @@ fn plan(nodes: usize, only_load: &str) -> CostPlan {
         rounds: 1,
         load_duration: Duration::from_secs(1),
         backlog_bytes: 32 << 20,
-        only_load: Some(only_load.to_owned()),
+        only_loads: vec![only_load.to_owned()],
         baseline: None,
     }
 }

@@ -32,8 +32,8 @@ pub struct CostPlan {
     pub load_duration: Duration,
     /// Size of the backlog, and eight times that of the compacted topic.
     pub backlog_bytes: u64,
-    /// The only load to run, if set.
-    pub only_load: Option<String>,
+    /// The loads to run, or all if there is none.
+    pub only_loads: Vec<String>,
     /// Another `chronik-server` to measure too.
     pub baseline: Option<PathBuf>,
 }
@@ -62,7 +62,8 @@ pub fn execute(plan: &CostPlan, mut log_progress: impl FnMut(&str)) -> Table {
         String::from_iter(headings),
         "---|".repeat(columns.len())
     );
-    for load in LOADS.iter().filter(|load| plan.only_load.as_ref().is_none_or(|only| only == load.name)) {
+    let is_selected = |name| plan.only_loads.is_empty() || plan.only_loads.iter().any(|only| only == name);
+    for load in LOADS.iter().filter(|load| is_selected(load.name)) {
         if load.name == JAVA {
             let _installed = toolchain::java_classes();
         }
