@@ -362,10 +362,6 @@ impl Mapping for ScheduledMapping {
         self.inner.set_sendable_len(len);
     }
 
-    fn modified(&self) -> Option<std::time::SystemTime> {
-        self.inner.modified()
-    }
-
     fn release(&self, range: Range<usize>) {
         self.inner.release(range);
     }

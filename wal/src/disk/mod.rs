@@ -225,12 +225,6 @@ pub trait Mapping: Send + Sync {
     /// Sets whether [`Self::populate`] may also start to read the pages around its range, as it does by default.
     fn set_readahead(&self, _is_enabled: bool) {}
 
-    /// Returns when the file was last modified, if that is known.
-    #[doc(hidden)]
-    fn modified(&self) -> Option<std::time::SystemTime> {
-        None
-    }
-
     /// Sets how many bytes from the start may be sent with `sendfile`. By default, all may.
     #[doc(hidden)]
     fn set_sendable_len(&self, _len: usize) {}

@@ -27,8 +27,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
-use std::time::SystemTime;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use rustix::fs::{FallocateFlags, OFlags};
@@ -327,8 +326,7 @@ impl DiskFile for OsFile {
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
         let map = MmapOptions::new().len(len).map_raw_read_only(&self.file)?;
         let registration = Registration::new(map.as_ptr().addr(), len, &self.file);
-        let file = Arc::downgrade(&self.file);
-        Ok(Arc::new(OsMapping { registration, map, file, has_readahead: Mutex::new(true) }))
+        Ok(Arc::new(OsMapping { registration, map, has_readahead: Mutex::new(true) }))
     }
 
     fn is_unused(&self) -> io::Result<bool> {
@@ -359,7 +357,6 @@ struct OsMapping {
     // ORDER: dropped before the mapping.
     registration: Registration,
     map: MmapRaw,
-    file: Weak<File>,
     /// Locked while the kernel's setting changes, so that both agree.
     has_readahead: Mutex<bool>,
 }
@@ -418,10 +415,6 @@ impl Mapping for OsMapping {
             }
         }
         Ok(())
-    }
-
-    fn modified(&self) -> Option<SystemTime> {
-        self.file.upgrade()?.metadata().ok()?.modified().ok()
     }
 
     fn set_readahead(&self, is_enabled: bool) {

@@ -162,7 +162,7 @@ impl FileJob {
             Work::SetAside(job) => FileDone::Moved(job.run(retrying_disk)),
             Work::Release(job) => FileDone::Unlinked(job.run(retrying_disk)),
             Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty } => {
-                let read = view.read(disk, from, up_to, max_bytes, min_one_batch, hides_empty);
+                let read = view.read(disk, from, up_to, max_bytes, min_one_batch);
                 FileDone::Read(read.map(|read| match hides_empty {
                     true => ReadBatches { data: crate::batch::empty::visible(read.data, from), ..read },
                     false => read,

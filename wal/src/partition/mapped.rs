@@ -16,10 +16,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::SystemTime;
 
 use super::direct_read::UncachedReadTracker;
-use super::verified::VerifiedRanges;
 use crate::disk::Mapping;
 
 /// Size of a window, the unit in which a mapping's pages are released.
@@ -58,7 +56,6 @@ pub(super) struct MappedLog {
     map: Arc<dyn Mapping>,
     /// Tracks the reads that bypassed the page cache: see [`super::direct_read`].
     pub(super) uncached_reads: UncachedReadTracker,
-    pub(super) verified: VerifiedRanges,
     /// Per window: the number of holders, and the [`QUEUED_BIT`] bit.
     ref_counts: Box<[AtomicU32]>,
     idle_windows: Arc<IdleWindows>,
@@ -71,7 +68,6 @@ impl MappedLog {
         Arc::new(Self {
             map,
             uncached_reads: UncachedReadTracker::default(),
-            verified: VerifiedRanges::default(),
             ref_counts,
             idle_windows: Arc::clone(idle),
         })
@@ -84,10 +80,6 @@ impl MappedLog {
 
     pub(super) fn set_sendable_len(&self, len: usize) {
         self.map.set_sendable_len(len);
-    }
-
-    pub(super) fn modified(&self) -> Option<SystemTime> {
-        self.map.modified()
     }
 
     pub(super) fn len(&self) -> usize {

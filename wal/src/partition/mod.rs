@@ -69,7 +69,6 @@ mod segment;
 mod set_aside;
 #[cfg(test)]
 mod tests;
-mod verified;
 mod verify;
 mod view;
 mod walk;

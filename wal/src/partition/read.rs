@@ -4,7 +4,8 @@
 //!
 //! Every batch from a file has been verified against its checksum, so that a flipped bit on one disk never
 //! reaches a consumer or another replica. Together with the header scan, this costs a measured 0.09 s per GB,
-//! less than the copy to the socket.
+//! less than the copy to the socket. No read relies on an earlier one, because the kernel may have evicted a page and loaded
+//! other bytes since, and does not report that.
 
 use std::ops::Range;
 use std::path::Path;
@@ -161,14 +162,10 @@ impl SegmentView {
         up_to: KafkaOffset,
         max_bytes: usize,
         min_one_batch: bool,
-        is_for_consumer: bool,
     ) -> Result<ReadBatches, FilesError> {
         let mut log = self.open_log_view(disk)?;
         let cursor = self.seek(disk, |entry| entry.offset <= from)?;
         self.load(disk, &mut log, cursor.position, max_bytes);
-        if is_for_consumer {
-            log.trust_earlier_reads(cursor.position, max_bytes.min(READ_BYTES_MAX));
-        }
         let read = self.read_at(&mut log, cursor, from..up_to, max_bytes, min_one_batch)?;
         let end = log.end() - read.left_bytes;
         log.record_read(&(end - read.data.len() as u64..end));

@@ -9,7 +9,6 @@
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 
@@ -45,8 +44,6 @@ pub(super) struct LogView {
     is_joined: bool,
     /// Where the read cache begins or ceases to have the bytes. A read ends there.
     source_end: u64,
-    /// For a consumer's read through the mapping: the file's modification time, and the bytes that need no verification.
-    trusted: Option<(SystemTime, Range<u64>)>,
 }
 
 impl LogView {
@@ -65,7 +62,6 @@ impl LogView {
             is_in_read_cache: false,
             is_joined: false,
             source_end: u64::MAX,
-            trusted: None,
         }
     }
 
@@ -86,18 +82,6 @@ impl LogView {
             let (buffers, range) = (&cache.buffers, position..end.min(position + bytes as u64));
             self.loaded = ReadRequest { segment, map: &self.map, buffers, range, end }.load(open);
         }
-    }
-
-    /// Lets a read through the mapping rely on earlier reads of the same cached pages, and loads those in one step.
-    pub(super) fn trust_earlier_reads(&mut self, position: u64, bytes: usize) {
-        let Some(modified) = self.loaded.is_none().then(|| self.map.modified()).flatten() else { return };
-        let wanted = position..self.end.min(self.source_end).min(position + bytes as u64);
-        let is_resident =
-            || self.map.resident_bytes(to_usize(wanted.clone())) == to_usize(wanted.clone()).len();
-        let trusted = self.map.verified.find(modified, wanted.clone(), is_resident);
-        // The read itself finds an error again, at the batch that it concerns.
-        let _ = (!trusted.is_empty()).then(|| self.bytes(trusted.clone()));
-        self.trusted = Some((modified, trusted));
     }
 
     /// Follows a reader that has returned nothing yet to the batch at `position`, which may have another source.
@@ -125,15 +109,9 @@ impl LogView {
     /// Records the batches that a read returns. The requested range must not count, because the next read requests the batch
     /// again that did not fit.
     pub(super) fn record_read(&self, batches: &Range<u64>) {
-        match (&self.read_cache, &self.trusted) {
-            (Some((cache, _)), _) if self.is_in_read_cache => {
-                cache.count_hit(to_usize(batches.clone()).len())
-            }
+        match &self.read_cache {
+            Some((cache, _)) if self.is_in_read_cache => cache.count_hit(to_usize(batches.clone()).len()),
             _ if self.loaded.is_some() => self.map.uncached_reads.record_read(batches, self.map.len()),
-            // What was only trusted is not added again, because that trust may have ended meanwhile.
-            (_, Some((modified, trusted))) if batches.start.max(trusted.end) < batches.end => {
-                self.map.verified.add(*modified, batches.start.max(trusted.end)..batches.end)
-            }
             _ => {}
         }
     }
@@ -202,11 +180,7 @@ impl LogView {
     pub(super) fn verified_batch(&mut self, position: u64, info: &BatchInfo) -> Result<&[u8], FilesError> {
         let range = position..position + info.size_bytes as u64;
         // The read cache has the very bytes that were verified when they arrived.
-        let is_verified = self.is_in_read_cache && self.loaded(&range).is_some()
-            || self
-                .trusted
-                .as_ref()
-                .is_some_and(|(_, trusted)| trusted.start <= range.start && range.end <= trusted.end);
+        let is_verified = self.is_in_read_cache && self.loaded(&range).is_some();
         if !is_verified && let Err(error) = check_crc(self.bytes(range.clone())?) {
             return Err(self.corrupt(position, error.to_string()));
         }

@@ -451,7 +451,7 @@ pub(super) fn temp_dir_store() -> (FileStore, tempfile::TempDir) {
 }
 
 #[test]
-fn a_batch_that_was_verified_is_verified_again_after_its_file_has_changed() {
+fn bytes_that_change_silently_after_one_read_fail_the_next() {
     use std::os::unix::fs::FileExt;
     let (store, _guard) = temp_dir_store();
     let mut rig = Rig::with_store(Arc::new(crate::disk::OsDisk), store);
@@ -468,11 +468,9 @@ fn a_batch_that_was_verified_is_verified_again_after_its_file_has_changed() {
         matches!(job.run(&*rig.disk), FileDone::Read(Ok(_)))
     };
     assert!(is_readable());
+    // As if the page had been evicted, and another reader had loaded corrupt bytes from the disk.
     file.write_all_at(b"other", 200_000).unwrap();
     file.set_modified(written_at).unwrap();
-    assert!(is_readable(), "the second read of an unchanged file computes no checksum");
-    assert!(rig.try_read(0, 1 << 20, true).unwrap().is_err(), "a read for an upload always does");
-    file.write_all_at(b"other", 200_000).unwrap();
     assert!(!is_readable());
 }
 
