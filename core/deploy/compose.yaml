@@ -16,9 +16,10 @@ services:
     # a profile of your own that adds io_uring_setup, io_uring_enter and io_uring_register to Docker's default is tighter.
     security_opt:
       - seccomp=unconfined
+    # The hard limits of an ordinary login, which a rootless engine cannot raise.
     ulimits:
-      memlock: -1
-      nofile: 1048576
+      memlock: 8388608
+      nofile: 524288
     environment:
       CHRONIK_NODE_ID: "1"
       CHRONIK_DATA_DIR: "/var/lib/chronik/data"
@@ -47,8 +48,8 @@ services:
     security_opt:
       - seccomp=unconfined
     ulimits:
-      memlock: -1
-      nofile: 1048576
+      memlock: 8388608
+      nofile: 524288
     environment:
       CHRONIK_NODE_ID: "2"
       CHRONIK_DATA_DIR: "/var/lib/chronik/data"
@@ -77,8 +78,8 @@ services:
     security_opt:
       - seccomp=unconfined
     ulimits:
-      memlock: -1
-      nofile: 1048576
+      memlock: 8388608
+      nofile: 524288
     environment:
       CHRONIK_NODE_ID: "3"
       CHRONIK_DATA_DIR: "/var/lib/chronik/data"

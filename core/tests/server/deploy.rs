@@ -98,7 +98,7 @@ fn the_services_of_the_compose_file_are_three_nodes_of_one_cluster() {
         assert!(ports.contains(&format!("- \"127.0.0.1:{port}:{port}\"").as_str()), "{ports:?}");
         assert!(ports.contains(&format!("- \"127.0.0.1:{}:9644\"", 9643 + node).as_str()), "{ports:?}");
         assert_eq!(entries(service, "security_opt"), ["- seccomp=unconfined"], "io_uring must be allowed");
-        assert_eq!(entries(service, "ulimits"), ["memlock: -1", "nofile: 1048576"]);
+        assert_eq!(entries(service, "ulimits"), ["memlock: 8388608", "nofile: 524288"], "a login's limits");
         let volumes = entries(service, "volumes");
         assert_eq!(volumes, [format!("- {name}:/var/lib/chronik")]);
         assert!(config.data_dir.starts_with("/var/lib/chronik"), "the data is on the volume");
