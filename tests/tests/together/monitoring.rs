@@ -16,7 +16,7 @@ use chronik_tests::store::TIERED_TOPIC_CONFIGS;
 use chronik_tests::toolchain::{self, Toolchain};
 use chronik_tests::topics::{create, create_replicated, try_create_replicated};
 use chronik_tests::{http, lock, paths, program};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::mirror_topics::{mirror_config, run_mirror_ok};
 
@@ -168,6 +168,37 @@ fn promtool_accepts_the_rules_and_their_test_cases() {
     let outputs: Vec<String> = Page::load(PAGE).commands().concat().iter().map(run).collect();
     assert!(outputs[0].contains(&format!("SUCCESS: {} rules found", alerts().len())), "{}", outputs[0]);
     assert!(outputs[1].contains("SUCCESS"), "{}", outputs[1]);
+}
+
+#[test]
+#[ignore = "needs Prometheus: run tests/run-ignored"]
+fn dashboard_counts_nodes_that_are_down_with_or_without_a_target() {
+    if !Toolchain::Prometheus.ensure_installed() {
+        return;
+    }
+    let tile = panels().into_iter().find(|panel| panel["title"] == "Nodes down").expect("the tile exists");
+    // Five registered nodes: how many respond, how many other targets exist, how many are fenced, and the result.
+    let cases =
+        [(5, 0, 0, 0), (4, 1, 1, 1), (4, 0, 1, 1), (5, 0, 1, 1), (2, 0, 0, 3), (2, 1, 1, 3), (0, 5, 0, 5)];
+    let tests = cases.map(|(up, unreachable, fenced, expected)| {
+        let series = |name: &str, node: u32, value: u32| {
+            json!({ "series": format!("{name}{{job=\"chronik\",instance=\"{node}\"}}"), "values": value.to_string() })
+        };
+        let mut input = Vec::from_iter((0..up + unreachable).map(|node| series("up", node, u32::from(node < up))));
+        for node in 0..up {
+            input.extend([series("chronik_brokers", node, 5), series("chronik_fenced_brokers", node, fenced)]);
+        }
+        let samples = json!([{ "labels": "{}", "value": expected }]);
+        let check = json!({ "expr": panel_queries(&tile)[0], "eval_time": "0m", "exp_samples": samples });
+        json!({ "interval": "1m", "input_series": input, "promql_expr_test": [check] })
+    });
+    let directory = paths::scratch("monitoring-tile");
+    let file = directory.path().join("tile.yaml");
+    fs::write(&file, json!({ "tests": tests }).to_string()).expect("the file can be written");
+    program::run(
+        "promtool test rules",
+        Command::new(toolchain::prometheus("promtool")).args(["test", "rules"]).arg(file),
+    );
 }
 
 /// A running Prometheus server.
