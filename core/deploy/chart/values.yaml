@@ -6,6 +6,10 @@ replicas: 3
 # lower `replicas` unless every node whose pod would be deleted is listed here.
 removedNodes: []
 
+# Replace `chronik` in the name RELEASE-chronik, or that whole name. The chart refuses to change them later.
+nameOverride: ""
+fullnameOverride: ""
+
 image:
   # No public registry has the image. This is its name in the archive that core/deploy/package writes.
   repository: localhost/chronik
@@ -18,6 +22,9 @@ image:
 # Whole CPUs and memory of each node. Each is both the request and the limit.
 cpus: 2
 memory: 4Gi
+# Requests and limits in Kubernetes' form, instead of `cpus` and `memory`. Without a memory limit, the memory request
+# is the limit too, because a node derives its budget from the limit.
+resources: {}
 # Number of shards of each node. 0 means one per CPU, or one shard on two CPUs.
 shards: 0
 
@@ -31,6 +38,11 @@ storage:
 # seccomp.json there on every host first. If empty, the container runtime's default profile applies. That usually
 # forbids io_uring, and the nodes then use epoll.
 seccompProfile: ""
+# Whether the platform assigns the pod's user and groups, as OpenShift does. Otherwise they are those of the image.
+assignedUser: false
+# These replace single fields of the security contexts of the pod and of its container.
+podSecurityContext: {}
+securityContext: {}
 
 # Kafka broker configs, such as `log.retention.ms: 86400000`. Quote numbers that have more than 15 digits.
 config: {}
@@ -94,6 +106,8 @@ onePodPerHost: true
 # Time for which a restarted node must be ready before a rolling restart continues. Kubernetes before 1.34
 # ignores it here, and continues as soon as the node is ready.
 minReadySeconds: 10
+# Whether an upgrade leaves the pods running, so that each gets the new values only when you delete it.
+holdRollout: false
 # Whether each node's rack is the zone of its host, so that replicas are spread over zones. Needs Kubernetes 1.35, or
 # 1.34 with the feature gate PodTopologyLabelsAdmission; otherwise the nodes have no rack.
 rackFromZone: false
@@ -106,6 +120,7 @@ priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
+affinity: {}
 tolerations: []
 topologySpreadConstraints: []
 extraEnv: []

@@ -95,6 +95,8 @@ fn invalid_values_are_reported() {
         ("--set replicas=2", "use 1, or 3 and more"),
         ("--set cpus=500m", "/cpus"),
         ("--set memory=4", "/memory"),
+        ("--set resources.limits.cpu=two", "/resources/limits/cpu"),
+        ("--set fullnameOverride=1a", "choose a release name or override"),
         ("--set 'removedNodes={3}'", "removedNodes lists node 3"),
         ("--set config.a=1,nodeFile=[kafka]", "move the table's entries to config"),
         ("--set rackFromZone=true,nodeFile=rack=1", "remove one of them"),
@@ -114,13 +116,14 @@ fn invalid_values_are_reported() {
     helm.assert_fails("helm template a.b core/deploy/chart", "choose a release name");
 }
 
-/// One control plane serves all three parts, because it takes seconds to start.
+/// One control plane serves all parts, because it takes seconds to start.
 #[test]
 #[ignore = "needs Helm, Kubernetes' control plane, runc and root: run tests/run-ignored"]
 fn kubernetes_accepts_the_chart_and_its_pods_form_clusters() {
     let _machine = lock::machine_shared();
     let kubernetes = Kubernetes::start();
     check_variants_are_accepted(&kubernetes);
+    check_platform_values(&kubernetes);
     if container::is_permitted() {
         check_cluster_grows_and_shrinks(&kubernetes);
         check_secured_cluster_grows_with_external_addresses(&kubernetes);
@@ -157,7 +160,8 @@ impl Variant {
             .unwrap_or_else(|error| panic!("{words:?}: {error}"));
         let Some(Command::Start(flags)) = cli.command else { panic!("{words:?} does not start a node") };
         let file = flags.config.as_ref().and_then(|path| path.file_name()?.to_str()).expect("a node file");
-        let content = self.get("ConfigMap", "chronik")["data"][file].as_str().expect("the node file exists");
+        let node_files = self.get("ConfigMap", text(&self.pod()["volumes"][0]["configMap"]["name"]));
+        let content = node_files["data"][file].as_str().expect("the node file exists");
         resolve(Some((file, content)), &variables, &flags).unwrap_or_else(|error| panic!("{error}"))
     }
 }
@@ -218,6 +222,41 @@ fn check_variants_are_accepted(kubernetes: &Kubernetes) {
     assert!(node.security.console.is_some() && node.console.is_some_and(|console| console.is_read_only));
     let local = Variant::render_and_validate(kubernetes, "--set console.enabled=true").node_config(1);
     assert!(local.console.is_some_and(|console| !console.requires_login));
+}
+
+fn check_platform_values(kubernetes: &Kubernetes) {
+    let render = |flags: &str| Variant::render_and_validate(kubernetes, flags);
+    let ids = |flags: &str| {
+        let context = render(flags).pod()["securityContext"].clone();
+        assert_eq!(context["runAsNonRoot"], true);
+        ["runAsUser", "runAsGroup", "fsGroup"].map(|key| context[key].as_u64())
+    };
+    assert_eq!(ids(""), [Some(999); 3]);
+    assert_eq!(ids("--set assignedUser=true"), [None; 3]);
+    let chosen = "--set podSecurityContext.runAsUser=1000680000,podSecurityContext.runAsGroup=0";
+    assert_eq!(ids(chosen), [Some(1_000_680_000), Some(0), Some(999)]);
+    let writable = render("--set securityContext.readOnlyRootFilesystem=false");
+    let context = &writable.pod()["containers"][0]["securityContext"];
+    assert_eq!([&context["readOnlyRootFilesystem"], &context["allowPrivilegeEscalation"]], [false, false]);
+
+    for (resources, shards, memory) in [
+        (json!({ "requests": { "cpu": "16500m", "memory": "64Gi" } }), 16, "64Gi"),
+        (json!({ "requests": { "cpu": 2 }, "limits": { "cpu": "8", "memory": "8Gi" } }), 8, "8Gi"),
+        (json!({ "requests": { "cpu": 0.5 } }), 1, "4Gi"),
+    ] {
+        let sized = render(&format!("--set-json 'resources={resources}'"));
+        assert_eq!(sized.node_config(1).shards, Some(shards), "{resources}");
+        assert_eq!(sized.pod()["containers"][0]["resources"]["limits"]["memory"], memory, "{resources}");
+    }
+
+    let required = "requiredDuringSchedulingIgnoredDuringExecution";
+    let term = json!({ "topologyKey": "zone", "labelSelector": { "matchLabels": { "app": "other" } } });
+    let affinity = json!({ "podAffinity": { required: [term] }, "podAntiAffinity": { required: [term] } });
+    let spread = render(&format!("--set-json 'affinity={affinity}'"));
+    let stored = &spread.pod()["affinity"];
+    assert_eq!(stored["podAffinity"], affinity["podAffinity"]);
+    let keys = items(&stored["podAntiAffinity"][required]).iter().map(|term| text(&term["topologyKey"]));
+    assert_eq!(Vec::from_iter(keys), ["zone", "kubernetes.io/hostname"]);
 }
 
 /// Returns the page's shell block that contains `part`.

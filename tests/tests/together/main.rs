@@ -18,6 +18,7 @@ mod bench_native;
 mod bench_report;
 mod bench_secured;
 mod chart;
+mod chart_upgrades;
 mod client_go;
 mod client_java;
 mod client_metrics;

@@ -1,6 +1,7 @@
 {{/* Name of the StatefulSet and of the bootstrap Service, and the prefix of all other names. */}}
 {{- define "chronik.name" -}}
-{{ contains "chronik" .Release.Name | ternary .Release.Name (printf "%s-chronik" .Release.Name) }}
+{{- $suffix := .Values.nameOverride | default "chronik" }}
+{{- .Values.fullnameOverride | default (contains $suffix .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $suffix)) }}
 {{- end }}
 
 {{/* DNS suffix of the Services. */}}
@@ -17,8 +18,9 @@
 {{ .Values.security.enabled | ternary 9093 9092 }}
 {{- end }}
 
+{{/* Two clusters in one release differ in an override, so it is part of the selector. */}}
 {{- define "chronik.selector" -}}
-app.kubernetes.io/name: chronik
+app.kubernetes.io/name: {{ .Values.fullnameOverride | default .Values.nameOverride | default "chronik" | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
@@ -26,6 +28,16 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ include "chronik.selector" . }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* Name of the ConfigMap with the node files. It changes with their content. */}}
+{{- define "chronik.nodeFilesName" -}}
+{{ include "chronik.name" . }}-{{ include "chronik.nodeFiles" . | sha256sum | trunc 10 }}
+{{- end }}
+
+{{/* Changes whenever the pods have to restart. */}}
+{{- define "chronik.podChecksum" -}}
+{{ include "chronik.pod" . | fromYaml | toJson | sha256sum }}
 {{- end }}
 
 {{/* The value of CHRONIK_PEERS. */}}

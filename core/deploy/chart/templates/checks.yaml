@@ -1,11 +1,11 @@
-{{- /* Rejects the values and upgrades that values.schema.json cannot. Renders nothing. */}}
+{{- /* Rejects the values that values.schema.json cannot. Renders nothing. */}}
 {{- $name := include "chronik.name" . }}
 {{- $replicas := int .Values.replicas }}
 {{- $secured := .Values.security.enabled }}
 
 {{- /* A Service name has at most 63 characters, and the longest suffix is -100-external. */}}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,49}$" $name) }}
-{{- fail (printf "%s cannot be the name of a Service: choose a release name that begins with a letter, has no dots, and keeps this name within 50 characters" $name) }}
+{{- fail (printf "%s cannot be the name of a Service: choose a release name or override that begins with a letter, has no dots, and keeps this name within 50 characters" $name) }}
 {{- end }}
 
 {{- if eq $replicas 2 }}
@@ -70,20 +70,4 @@
 
 {{- if and .Values.podMonitor.enabled $secured (not .Values.podMonitor.credentialsSecret) }}
 {{- fail "the metrics of a secured cluster need authentication: set podMonitor.credentialsSecret to the name of a Secret with username and password" }}
-{{- end }}
-
-{{- /* `lookup` finds nothing under `helm template`, so these checks apply only to `helm upgrade`. */}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $removed := list }}
-{{- range $.Values.removedNodes }}
-{{- $removed = append $removed (int .) }}
-{{- end }}
-{{- range $id := untilStep (add1 $replicas | int) (add1 .spec.replicas | int) 1 }}
-{{- if not (has $id $removed) }}
-{{- fail (printf "replicas=%d would delete the pod of node %d, which may still hold replicas: run `chronik-server cluster drain %d` and `chronik-server cluster remove %d`, then add %d to removedNodes" $replicas $id $id $id $id) }}
-{{- end }}
-{{- end }}
-{{- if ne (dig "metadata" "annotations" "chronik/secured" (toString $secured) .) (toString $secured) }}
-{{- fail "security.enabled cannot change in a running cluster, because a restarted node could not connect to the others: install a second release, and mirror the topics to it" }}
-{{- end }}
 {{- end }}

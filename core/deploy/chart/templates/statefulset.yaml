@@ -1,7 +1,4 @@
-{{- $name := include "chronik.name" . }}
-{{- $host := printf "$(POD_NAME).%s" (include "chronik.nodeDomain" .) }}
-{{- $secured := .Values.security.enabled }}
-{{- $cpus := int .Values.cpus -}}
+{{- $name := include "chronik.name" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -10,7 +7,9 @@ metadata:
   labels:
     {{- include "chronik.labels" . | nindent 4 }}
   annotations:
-    chronik/secured: {{ $secured | quote }}
+    chronik/secured: {{ .Values.security.enabled | quote }}
+    chronik/chart: {{ .Chart.Name | quote }}
+    chronik/pod-checksum: {{ include "chronik.podChecksum" . | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
   ordinals:
@@ -18,194 +17,20 @@ spec:
   serviceName: {{ $name }}-nodes
   # A new cluster forms only when all of its nodes run. Updates still restart one pod at a time.
   podManagementPolicy: Parallel
+  updateStrategy:
+    {{- if .Values.holdRollout }}
+    type: OnDelete
+    rollingUpdate: null
+    {{- else }}
+    type: RollingUpdate
+    rollingUpdate: {partition: 0}
+    {{- end }}
   minReadySeconds: {{ int .Values.minReadySeconds }}
   selector:
     matchLabels:
       {{- include "chronik.selector" . | nindent 6 }}
   template:
-    metadata:
-      labels:
-        {{- include "chronik.selector" . | nindent 8 }}
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      annotations:
-        # Restarts the nodes when their node files change.
-        checksum/node-files: {{ (include (print .Template.BasePath "/configmap.yaml") . | fromYaml).data | toJson | sha256sum | quote }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-    spec:
-      terminationGracePeriodSeconds: 60
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- range $key := list "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" "topologySpreadConstraints" }}
-      {{- with get $.Values $key }}
-      {{- dict $key . | toYaml | nindent 6 }}
-      {{- end }}
-      {{- end }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ quote . }}
-        {{- end }}
-      {{- end }}
-      {{- if .Values.onePodPerHost }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  {{- include "chronik.selector" . | nindent 18 }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          {{- with .Values.seccompProfile }}
-          type: Localhost
-          localhostProfile: {{ quote . }}
-          {{- else }}
-          type: RuntimeDefault
-          {{- end }}
-      containers:
-        - name: chronik
-          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [chronik-server]
-          args:
-            - start
-            - --config=/etc/chronik/nodes/node-$(CHRONIK_NODE_ID).toml
-          env:
-            - name: POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: CHRONIK_NODE_ID
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-            {{- if .Values.rackFromZone }}
-            - name: CHRONIK_RACK
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            {{- end }}
-            - name: CHRONIK_DATA_DIR
-              value: /var/lib/chronik/data
-            # Always set, because a data directory would otherwise keep its number of shards when `cpus` changes.
-            - name: CHRONIK_SHARDS
-              value: {{ int .Values.shards | default (le $cpus 2 | ternary 1 $cpus) | quote }}
-            - name: CHRONIK_PEERS
-              value: {{ include "chronik.peers" . | quote }}
-            # A single node also listens for other nodes, so that the cluster can grow.
-            - name: CHRONIK_RAFT
-              value: 0.0.0.0:5001
-            - name: CHRONIK_ADMIN
-              value: 0.0.0.0:9644
-            {{- if $secured }}
-            # Empty values turn off the image's plaintext listener.
-            - name: CHRONIK_KAFKA
-              value: ""
-            - name: CHRONIK_ADVERTISE
-              value: ""
-            - name: CHRONIK_LISTENERS
-              value: CLIENTS=0.0.0.0:9093,{{ $host }}:9093,security_protocol=SASL_SSL,sasl_mechanisms=SCRAM-SHA-512
-            - name: CHRONIK_TLS_CERTIFICATE
-              value: /etc/chronik/tls/tls.crt
-            - name: CHRONIK_TLS_KEY
-              value: /etc/chronik/tls/tls.key
-            - name: CHRONIK_TLS_TRUSTED
-              value: /etc/chronik/tls/ca.crt
-            - name: CHRONIK_TLS_LINKS
-              value: require
-            # A new node must join before the others restart with a peer list that names it.
-            - name: CHRONIK_TLS_JOINING
-              value: "*.{{ include "chronik.nodeDomain" . }}"
-            - name: CHRONIK_TLS_ADMIN
-              value: "true"
-            - name: CHRONIK_SUPER_USERS
-              value: {{ join ";" .Values.security.superUsers | quote }}
-            - name: CHRONIK_FIRST_USERS
-              value: /etc/chronik/users/users
-            {{- else }}
-            - name: CHRONIK_KAFKA
-              value: 0.0.0.0:9092
-            - name: CHRONIK_ADVERTISE
-              value: {{ $host }}:9092
-            {{- end }}
-            {{- range $suffix, $value := include "chronik.consoleVariables" . | fromYaml }}
-            - name: CHRONIK_{{ $suffix }}
-              value: {{ quote $value }}
-            {{- end }}
-            {{- if (.Values.registry).enabled }}
-            - {name: CHRONIK_REGISTRY, value: "0.0.0.0:8081"}
-            - {name: CHRONIK_TLS_REGISTRY, value: {{ quote $secured }}}
-            {{- end }}
-            {{- with .Values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-          ports:
-            - {name: kafka, containerPort: {{ include "chronik.kafkaPort" . }}}
-            - {name: raft, containerPort: 5001}
-            - {name: admin, containerPort: 9644}
-            {{- if .Values.external.enabled }}
-            - {name: external, containerPort: 9094}
-            {{- end }}
-            {{- if .Values.console.service }}
-            - {name: console, containerPort: 9680}
-            {{- end }}
-            {{- if (.Values.registry).enabled }}
-            - {name: registry, containerPort: 8081}
-            {{- end }}
-          # A node is live during recovery, so it needs no startup probe. Both checks wait a second for the shards.
-          livenessProbe:
-            httpGet: {path: /health/live, port: admin, scheme: {{ $secured | ternary "HTTPS" "HTTP" }}}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          # A node is ready once its replicas are in sync, which paces a rolling restart.
-          readinessProbe:
-            httpGet: {path: /health/ready, port: admin, scheme: {{ $secured | ternary "HTTPS" "HTTP" }}}
-            periodSeconds: 5
-            timeoutSeconds: 5
-            failureThreshold: 3
-          resources:
-            requests: {cpu: {{ $cpus }}, memory: {{ .Values.memory }}}
-            limits: {cpu: {{ $cpus }}, memory: {{ .Values.memory }}}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          terminationMessagePolicy: FallbackToLogsOnError
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/chronik}
-            - {name: node-files, mountPath: /etc/chronik/nodes, readOnly: true}
-            {{- if $secured }}
-            - {name: tls, mountPath: /etc/chronik/tls, readOnly: true}
-            - {name: users, mountPath: /etc/chronik/users, readOnly: true}
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-      volumes:
-        - name: node-files
-          configMap: {name: {{ $name }}}
-        {{- if $secured }}
-        # 288 is the mode 0440.
-        - name: tls
-          secret: {secretName: {{ .Values.security.tlsSecret | quote }}, defaultMode: 288}
-        - name: users
-          secret: {secretName: {{ .Values.security.usersSecret | quote }}, defaultMode: 288}
-        {{- end }}
-        {{- with .Values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+    {{- include "chronik.pod" . | trim | nindent 4 }}
   volumeClaimTemplates:
     - metadata:
         name: data

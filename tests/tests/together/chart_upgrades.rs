@@ -1,0 +1,159 @@
+//! Tests that no Helm command stops a cluster, against a real control plane. No pod runs: the test sets their readiness.
+
+use chronik_tests::kubernetes::{Kubernetes, items, text};
+use chronik_tests::lock;
+use serde_json::{Value, json};
+
+/// A chart that has two clusters as dependencies.
+const PARENT: &str = "
+apiVersion: v2
+name: shop
+version: 1.0.0
+dependencies:
+  - {name: chronik, version: '*', alias: orders, condition: orders.enabled}
+  - {name: chronik, version: '*', alias: events, condition: events.enabled}
+";
+
+/// A release in a namespace of its own.
+struct Release<'a> {
+    kubernetes: &'a Kubernetes,
+    namespace: &'a str,
+}
+
+impl<'a> Release<'a> {
+    fn install(kubernetes: &'a Kubernetes, namespace: &'a str, flags: &str) -> Self {
+        kubernetes.run(&format!(
+            "helm install chronik core/deploy/chart -n {namespace} --create-namespace {flags}"
+        ));
+        let this = Self { kubernetes, namespace };
+        this.wait_for_pods(3);
+        this
+    }
+
+    fn upgrade(&self, flags: &str) -> String {
+        format!("helm upgrade chronik core/deploy/chart -n {} --reuse-values {flags}", self.namespace)
+    }
+
+    fn rollback(&self, revision: u32) -> String {
+        format!("helm rollback chronik {revision} -n {}", self.namespace)
+    }
+
+    fn objects(&self, kind: &str) -> Vec<Value> {
+        self.kubernetes.objects(self.namespace, kind)
+    }
+
+    fn spec(&self) -> Value {
+        self.objects("statefulsets")[0]["spec"].clone()
+    }
+
+    fn wait_for_pods(&self, count: usize) {
+        let pods = format!("kubectl -n {} get pods -o name", self.namespace);
+        self.kubernetes.wait_for(&format!("[ $({pods} | wc -l) = {count} ]"));
+    }
+
+    fn set_ready(&self, id: u32, is_ready: bool) {
+        let condition = json!({ "type": "Ready", "status": if is_ready { "True" } else { "False" } });
+        let patch = json!({ "status": { "phase": "Running", "conditions": [condition] } });
+        self.kubernetes.wait_for(&format!(
+            "kubectl -n {} patch pod chronik-{id} --subresource=status --type=merge -p '{patch}'",
+            self.namespace
+        ));
+    }
+
+    /// Returns the node file with which a pod's container would start now.
+    fn node_file(&self, id: u32) -> String {
+        let find = |kind: &str, name: &str| {
+            let found = self.objects(kind).into_iter().find(|object| object["metadata"]["name"] == name);
+            found.unwrap_or_else(|| panic!("{name} is not among the {kind}"))
+        };
+        let pod = find("pods", &format!("chronik-{id}"));
+        let volume = items(&pod["spec"]["volumes"]).iter().find(|volume| volume["name"] == "node-files");
+        let files = find("configmaps", text(&volume.expect("the volume exists")["configMap"]["name"]));
+        text(&files["data"][format!("node-{id}.toml")]).to_owned()
+    }
+}
+
+#[test]
+#[ignore = "needs Helm and Kubernetes' control plane: run tests/run-ignored"]
+fn no_helm_command_stops_a_cluster() {
+    let _machine = lock::machine_shared();
+    let kubernetes = Kubernetes::start();
+    // Helm 3 applies its changes on the client, and Helm 4 on the server unless this flag says otherwise.
+    for (namespace, flags) in [("client", "--server-side=false"), ("server", "--server-side=true")] {
+        let release = Release::install(&kubernetes, namespace, &format!("{flags} --set config.first=1"));
+        check_no_second_pod_is_stopped(&release);
+        check_pods_keep_their_settings(&release);
+        check_rollback_deletes_no_node(&release);
+        for flags in ["--set nameOverride=bus", "--set fullnameOverride=bus"] {
+            kubernetes.assert_fails(&release.upgrade(flags), "with an empty one");
+        }
+    }
+    let renamed = Release::install(&kubernetes, "renamed", "--set nameOverride=chron");
+    kubernetes.assert_fails(&renamed.upgrade("--set nameOverride="), "select other pods");
+    check_two_clusters_as_dependencies(&kubernetes);
+}
+
+/// Ends with revision 4, and without a ready pod.
+fn check_no_second_pod_is_stopped(release: &Release) {
+    let (kubernetes, change) = (release.kubernetes, "--set podAnnotations.team=data");
+    for down in [1, 2] {
+        (1..=3).for_each(|id| release.set_ready(id, id != down));
+        let expected = format!("the pod chronik-{down} is not ready");
+        kubernetes.assert_fails(&release.upgrade(change), &expected);
+    }
+    // An upgrade that restarts no pod is harmless.
+    kubernetes.run(&release.upgrade("--set minReadySeconds=0"));
+
+    kubernetes.run(&release.upgrade(&format!("{change},holdRollout=true")));
+    assert_eq!(release.spec()["updateStrategy"], json!({ "type": "OnDelete" }));
+    kubernetes.assert_fails(&release.upgrade("--set holdRollout=false"), "the pod chronik-2 is not ready");
+    // The rollout replaces the pod with the highest id first, so an upgrade can repair that one.
+    (1..=3).for_each(|id| release.set_ready(id, id != 3));
+    kubernetes.run(&release.upgrade("--set holdRollout=false"));
+    assert_eq!(release.spec()["updateStrategy"]["type"], "RollingUpdate");
+    (1..=2).for_each(|id| release.set_ready(id, false));
+}
+
+/// Ends with revision 7. Each rollout stops at the third pod, which never becomes ready.
+fn check_pods_keep_their_settings(release: &Release) {
+    let first = release.node_file(1);
+    assert!(first.contains("first"), "{first}");
+    for line in
+        [release.upgrade("--set config.typo=1"), release.upgrade("--set nodeFile=typo"), release.rollback(5)]
+    {
+        release.kubernetes.run(&line);
+        assert_eq!(release.node_file(1), first, "{line}");
+    }
+}
+
+fn check_rollback_deletes_no_node(release: &Release) {
+    let kubernetes = release.kubernetes;
+    kubernetes.run(&release.upgrade("--set replicas=5"));
+    release.wait_for_pods(5);
+    let spec = release.spec();
+    for revision in [7, 1, 7] {
+        kubernetes.assert_fails(&release.rollback(revision), "no-rollback-to-fewer-than-4-nodes");
+        assert_eq!(release.spec(), spec);
+    }
+    // Helm accepts no upgrade until a rollback has succeeded.
+    kubernetes.run(&release.rollback(8));
+    assert_eq!(release.spec(), spec);
+
+    kubernetes.run(&release.upgrade("--set replicas=3,'removedNodes={4,5}'"));
+    kubernetes.run(&release.rollback(7));
+    assert_eq!(release.spec()["replicas"], 3);
+}
+
+fn check_two_clusters_as_dependencies(kubernetes: &Kubernetes) {
+    kubernetes.run("mkdir -p shop/charts && cp -r core/deploy/chart shop/charts/chronik");
+    kubernetes.write("shop/Chart.yaml", PARENT);
+    let values = "--set orders.enabled=true,orders.nameOverride=orders,events.fullnameOverride=events";
+    kubernetes.run(&format!("helm install shop shop {values},events.enabled=false"));
+    kubernetes.run(&format!("helm upgrade shop shop {values},events.enabled=true"));
+    let sets = kubernetes.objects("default", "statefulsets");
+    assert_eq!(
+        Vec::from_iter(sets.iter().map(|set| text(&set["metadata"]["name"]))),
+        ["events", "shop-orders"]
+    );
+    assert_ne!(sets[0]["spec"]["selector"], sets[1]["spec"]["selector"]);
+}
