@@ -78,7 +78,7 @@ pub fn read_back(options: &Options, run: u64, start_offsets: &[i64]) -> Result<O
         };
         consumer.read(&end_position, || true, check).context("cannot read the topic back")?;
     }
-    Ok(Some(checker).filter(|_| !interrupt::is_requested()))
+    Ok((!interrupt::is_requested()).then_some(checker))
 }
 
 impl BoundedConsumer {

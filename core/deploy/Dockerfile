@@ -1,7 +1,7 @@
 # chronik-server in a small image. Build from the top of the repository:
 #   docker build -f core/deploy/Dockerfile -t chronik .
 # Debian 12: glommio's bundled liburing does not build against much newer kernel headers.
-FROM rust:1.90-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends cmake git make gcc g++ \
  && rm -rf /var/lib/apt/lists/*

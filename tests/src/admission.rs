@@ -29,7 +29,11 @@ pub(crate) struct Permit(());
 pub(crate) fn wait() -> Permit {
     static QUEUE: Mutex<()> = Mutex::new(());
     let _first_in_queue = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
-    while RUNNING.load(Ordering::Relaxed) >= ALWAYS_ADMITTED && !has_spare_cpu() {}
+    while RUNNING.load(Ordering::Relaxed) >= ALWAYS_ADMITTED {
+        if has_spare_cpu() {
+            break;
+        }
+    }
     RUNNING.fetch_add(1, Ordering::Relaxed);
     Permit(())
 }

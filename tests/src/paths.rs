@@ -31,12 +31,27 @@ pub fn client_source(language: &str) -> PathBuf {
 /// Returns the build directory of this binary's profile, such as `target/debug`.
 #[must_use]
 pub fn profile_directory() -> PathBuf {
-    let executable = std::env::current_exe().expect("the test knows its own path");
-    let directory = executable.parent().expect("a binary is in a directory");
-    // Cargo puts test binaries one directory deeper than program binaries.
-    let is_test_binary = directory.file_name().is_some_and(|name| name == "deps");
-    if is_test_binary { directory.parent().expect("deps is in a profile's directory") } else { directory }
-        .to_path_buf()
+    let executable = executable();
+    let directory = profile_of_test_binary(&executable).or(executable.parent());
+    directory.expect("a binary is in a directory").to_path_buf()
+}
+
+/// Returns whether Cargo has built this binary as a test, and not as a program.
+#[must_use]
+pub fn is_test_binary() -> bool {
+    profile_of_test_binary(&executable()).is_some()
+}
+
+fn executable() -> PathBuf {
+    std::env::current_exe().expect("the test knows its own path")
+}
+
+/// Cargo puts a program into `PROFILE`, and a test into `PROFILE/build/PACKAGE/HASH/out`.
+fn profile_of_test_binary(executable: &Path) -> Option<&Path> {
+    let build = executable.ancestors().nth(4)?;
+    build
+        .parent()
+        .filter(|_| build.ends_with("build") && executable.parent().is_some_and(|out| out.ends_with("out")))
 }
 
 /// Creates an empty directory for one test, which is removed when dropped. It is under the target directory

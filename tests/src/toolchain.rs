@@ -12,18 +12,18 @@ use std::sync::OnceLock;
 use crate::{lock, paths};
 
 /// The Go module of the S3 server.
-const S3_SERVER: &str = "github.com/versity/versitygw/cmd/versitygw@v1.7.0";
-const GO_REMEDY: &str = "install Go 1.26 or newer and make sure that it can reach a module proxy";
+const S3_SERVER: &str = "github.com/versity/versitygw/cmd/versitygw@v1.12.0";
+const GO_REMEDY: &str = "install Go 1.27 or newer and make sure that it can reach a module proxy";
+const JAVA_REMEDY: &str = "install a JDK 25 or newer, and Maven 3.10 or newer";
 
 /// The Maven plugin that fetches the jars; pinned like everything else.
-const COPY_DEPENDENCIES: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
+const COPY_DEPENDENCIES: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies";
 
 /// The goal of the same Maven plugin that fetches a single file.
-const MAVEN_COPY_GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy";
+const MAVEN_COPY_GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy";
 
-/// Maven coordinates of the schema registry, which requires a newer Java than Kafka does.
+/// Maven coordinates of the schema registry.
 const REGISTRY: &str = "io.apicurio:apicurio-registry-app:3.3.3:tar.gz:all";
-const REGISTRY_JAVA: u32 = 21;
 
 /// The conda-forge packages with Helm, kubectl and a Kubernetes control plane.
 const KUBERNETES: &str =
@@ -123,8 +123,7 @@ impl Toolchain {
 /// Panics in a test run that did not ask for ignored tests. A plain `cargo test` must need nothing but the
 /// build's own tools, so a test that needs more has to be marked `#[ignore]`.
 pub fn assert_test_is_ignored(needed: &str) {
-    let is_test = std::env::current_exe()
-        .is_ok_and(|path| path.parent().is_some_and(|parent| parent.ends_with("deps")));
+    let is_test = paths::is_test_binary();
     let runs_ignored =
         std::env::args().any(|argument| argument == "--ignored" || argument == "--include-ignored");
     assert!(
@@ -162,10 +161,8 @@ pub fn java_classes() -> String {
 /// Returns the `java` command for the schema registry, run in the registry's directory.
 #[must_use]
 pub fn registry() -> Command {
-    let directory = paths::clients_directory().join("registry");
-    let bundled_java = directory.join("java/bin/java");
-    let mut command = Command::new(if bundled_java.exists() { bundled_java } else { "java".into() });
-    command.current_dir(&directory);
+    let mut command = Command::new("java");
+    command.current_dir(paths::clients_directory().join("registry"));
     command
 }
 
@@ -267,10 +264,7 @@ fn download_jars(pom: &str, name: &str, options: &[&str]) -> String {
         let mut maven = Command::new("mvn");
         maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
         maven.args(options);
-        Toolchain::Java.run(
-            maven.arg(format!("-DoutputDirectory={}", directory.display())),
-            "install Maven (Debian: maven)",
-        );
+        Toolchain::Java.run(maven.arg(format!("-DoutputDirectory={}", directory.display())), JAVA_REMEDY);
         write_stamp(&directory, &expected_stamp);
     }
     format!("{}/*", directory.display())
@@ -310,7 +304,7 @@ fn set_up_python(file: &str, name: &str) {
         return;
     }
     let toolchain = Toolchain::Python;
-    let remedy = "install python3 with venv and pip (Debian: python3-venv)";
+    let remedy = "install Python 3.15 or newer with venv and pip";
     toolchain.run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory), remedy);
     let mut pip = Command::new(directory.join("bin/python"));
     pip.args([
@@ -332,7 +326,6 @@ fn set_up_java() {
     let source = paths::client_source("java");
     let directory = paths::clients_directory().join("java");
     let toolchain = Toolchain::Java;
-    let remedy = "install a JDK 17 or newer and Maven (Debian: default-jdk-headless maven)";
     for (pom, directory) in
         [("pom.xml", &directory), ("connect-pom.xml", &paths::clients_directory().join("connect"))]
     {
@@ -344,7 +337,7 @@ fn set_up_java() {
             let mut maven = Command::new("mvn");
             maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
             maven.arg(format!("-DoutputDirectory={}", directory.join("lib").display()));
-            toolchain.run(&mut maven, remedy);
+            toolchain.run(&mut maven, JAVA_REMEDY);
             write_stamp(directory, &expected_stamp);
         }
     }
@@ -357,20 +350,13 @@ fn set_up_java() {
     let _ = std::fs::remove_dir_all(&classes);
     let mut compiler = Command::new("javac");
     compiler
-        .arg("-cp")
+        .args(["--release", "25", "-cp"])
         .arg(format!("{}/*", directory.join("lib").display()))
         .arg("-d")
         .arg(&classes)
         .args(&programs);
-    toolchain.run(&mut compiler, remedy);
+    toolchain.run(&mut compiler, JAVA_REMEDY);
     write_stamp(&classes, &expected_stamp);
-}
-
-/// Returns the major version that `java -version` prints, as in `openjdk version "21.0.10"`.
-fn java_version() -> Option<u32> {
-    let output = Command::new("java").arg("-version").output().ok()?;
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    text.split('"').nth(1)?.split('.').next()?.parse().ok()
 }
 
 fn set_up_registry() {
@@ -379,18 +365,12 @@ fn set_up_registry() {
         return;
     }
     let toolchain = Toolchain::Registry;
-    let remedy = format!("install Java {REGISTRY_JAVA} or newer, or micromamba, which can fetch it");
     let _ = std::fs::remove_dir_all(&directory);
     std::fs::create_dir_all(&directory).expect("the directory can be created");
-    if java_version().is_none_or(|version| version < REGISTRY_JAVA) {
-        let mut install = Command::new("micromamba");
-        install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-        toolchain.run(install.arg(directory.join("java")).arg(format!("openjdk={REGISTRY_JAVA}")), &remedy);
-    }
     let mut maven = Command::new("mvn");
     maven.current_dir(&directory).args(["-q", "-B", MAVEN_COPY_GOAL]).arg(format!("-Dartifact={REGISTRY}"));
     maven.arg(format!("-DoutputDirectory={}", directory.display()));
-    toolchain.run(&mut maven, "install Maven (Debian: maven)");
+    toolchain.run(&mut maven, JAVA_REMEDY);
     let archive = files_with_suffixes(&directory, &[".tar.gz"]).pop().expect("Maven fetched the archive");
     toolchain.run(Command::new("tar").current_dir(&directory).arg("-xzf").arg(&archive), "install tar");
     std::fs::remove_file(archive).expect("the archive can be removed");
@@ -456,7 +436,14 @@ fn set_up_npm(name: &str) {
         std::fs::copy(file, directory.join(name)).expect("the package files can be copied");
     }
     let mut npm = Command::new("npm");
-    npm.current_dir(&directory).args(["ci", "--no-audit", "--no-fund", "--silent", "--ignore-scripts"]);
-    Toolchain::Node.run(&mut npm, "install Node 18 or newer with npm (Debian: nodejs npm)");
+    npm.current_dir(&directory).args([
+        "ci",
+        "--no-audit",
+        "--no-fund",
+        "--loglevel=error",
+        "--ignore-scripts",
+        "--engine-strict",
+    ]);
+    Toolchain::Node.run(&mut npm, "install Node.js 26 or newer with npm");
     write_stamp(&directory, &expected_stamp);
 }

@@ -13,7 +13,6 @@ use crate::cluster::{Failure, Outcome, print_outcome, waiting};
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the command.
-#[must_use]
 pub fn run() -> ExitCode {
     print_outcome(
         false,

@@ -7,6 +7,9 @@
 pub mod recovery;
 pub mod scrub;
 
+// Only for the features that it enables in other dependencies.
+use chronik_features as _;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};

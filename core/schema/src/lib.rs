@@ -19,6 +19,9 @@ mod json_schema;
 mod output;
 mod protobuf;
 
+// Only for the features that it enables in other dependencies.
+use chronik_features as _;
+
 use std::cell::Cell;
 use std::fmt;
 

@@ -45,7 +45,6 @@ pub struct ImportArgs {
 }
 
 /// Runs a `config` command.
-#[must_use]
 pub fn run(ConfigCommand::Import(args): &ConfigCommand) -> ExitCode {
     print_outcome(args.json, convert(args).map_err(Failure::Refused))
 }

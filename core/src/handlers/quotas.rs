@@ -156,7 +156,6 @@ impl QuotaMeter {
 
     /// Wraps the future so that the time spent polling it is charged, and the connection is muted for the
     /// throttle time afterwards.
-    #[must_use]
     pub fn measure(self, mut response: OutcomeFuture) -> OutcomeFuture {
         let Some(state) = self.0.clone() else { return response };
         state.pause();

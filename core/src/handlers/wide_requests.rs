@@ -131,7 +131,7 @@ impl WideRequestBudget {
     ) -> Result<WideRequestPermit, BudgetExhausted> {
         let charge = |before| (before < self.limit_bytes).then_some(before + bytes);
         // ORDER: relaxed is sufficient, because the counter guards no data.
-        match used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge) {
+        match used_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, charge) {
             Ok(_) => Ok(WideRequestPermit { budget: self, used_bytes, bytes }),
             Err(_) => Err(BudgetExhausted),
         }

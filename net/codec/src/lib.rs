@@ -56,6 +56,9 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+// Only for the features that it enables in other dependencies.
+use chronik_features as _;
+
 pub use api::{ApiKey, ApiVersionRange, SUPPORTED};
 pub use api_versions::{
     AdvertisedRange, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeature, SupportedFeature,

@@ -21,3 +21,6 @@ pub mod principal;
 pub mod quota;
 pub mod sasl;
 pub mod tls;
+
+// Only for the features that it enables in other dependencies.
+use chronik_features as _;

@@ -65,7 +65,8 @@ fn five_consecutive_commits_run_every_test_and_a_change_selects_its_subject() {
     }
 }
 
-const TIMED_OUT: &str = "     Running tests/together/main.rs (target/debug/deps/together-1)
+const TIMED_OUT: &str =
+    "     Running tests/together/main.rs (target/debug/build/chronik-tests/1/out/together-1)
 test suite::slow ... FAILED
 
 ---- suite::slow stdout ----

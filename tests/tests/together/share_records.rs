@@ -293,7 +293,7 @@ fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
             "pause" => cluster.pause(victim),
             _ => cluster.kill(victim),
         }
-        let mut old = Some(old).filter(|_| !fault.starts_with("kill"));
+        let mut old = (!fault.starts_with("kill")).then_some(old);
         assert!(
             fault != "cut"
                 || old

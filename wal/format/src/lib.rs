@@ -22,3 +22,6 @@ pub mod records;
 pub mod schema_id;
 pub mod store_settings;
 pub mod types;
+
+// Only for the features that it enables in other dependencies.
+use chronik_features as _;

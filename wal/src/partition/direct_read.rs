@@ -150,7 +150,7 @@ impl ReadBuffers {
 
     fn acquire(self: &Arc<Self>) -> Option<PooledBuffer> {
         let has_capacity = |in_use_count| (in_use_count < BUFFERS_MAX).then_some(in_use_count + 1);
-        self.in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_capacity).ok()?;
+        self.in_use.try_update(Ordering::Relaxed, Ordering::Relaxed, has_capacity).ok()?;
         let mut pooled = PooledBuffer { buffer: lock(&self.free).pop(), pool: Arc::clone(self) };
         if pooled.buffer.is_none() {
             pooled.buffer = Some(AlignedBuffer::new(BUFFER_BYTES).ok()?);

@@ -213,7 +213,7 @@ impl<'a> SegmentScan<'a> {
             let aligned_len = (self.limit - at).min(buffer.len() as u64) / BLOCK as u64 * BLOCK as u64;
             let chunk = &mut buffer[..usize::try_from(aligned_len).unwrap_or(BLOCK)];
             self.file.read_exact_at(chunk, at)?;
-            for (number, block) in chunk.chunks_exact(BLOCK).enumerate() {
+            for (number, block) in chunk.as_chunks::<BLOCK>().0.iter().enumerate() {
                 let wal_write = WalWriteHeader::read(block, self.seed, self.sequence);
                 if wal_write.is_some_and(|wal_write| wal_write.turn > last && wal_write.durable > last) {
                     return Ok(Some(at + (number * BLOCK) as u64));

@@ -163,7 +163,7 @@ impl Segments {
         }
         let in_preparation =
             self.preparing.as_mut().filter(|in_progress| is_long_enough(&&in_progress.segment));
-        self.requested_len = Some(required_len).filter(|_| in_preparation.is_none());
+        self.requested_len = in_preparation.is_none().then_some(required_len);
         if let Some(in_progress) = in_preparation {
             in_progress.has_waiter = true;
         }

@@ -17,6 +17,9 @@ mod load;
 mod repair;
 pub mod status;
 
+// Only for the features that it enables in other dependencies.
+use chronik_features as _;
+
 use serde::{Deserialize, Serialize};
 
 use self::layout::Layout;

@@ -118,7 +118,6 @@ impl Outcome {
 }
 
 /// Runs one command. The server supplies `recover` and `restore`, because they read the broker's own formats.
-#[must_use]
 pub fn run(
     args: &ClusterArgs,
     recover: impl FnOnce(&RecoverArgs) -> Result<Outcome, Failure>,
@@ -155,7 +154,6 @@ const WAIT_REPORT_INTERVAL: std::time::Duration = std::time::Duration::from_secs
 
 /// Runs `cluster health` until it succeeds or the timeout has passed, and prints the last result. Internal.
 #[doc(hidden)]
-#[must_use]
 pub fn wait_for_health(args: &ClusterArgs) -> ExitCode {
     let (access, deadline) = match access::from_args(&args.client) {
         Ok(access) => start_timeout(access, args.timeout),
@@ -183,7 +181,6 @@ pub fn wait_for_health(args: &ClusterArgs) -> ExitCode {
 }
 
 /// Prints a command's outcome or error, and returns the exit code.
-#[must_use]
 pub fn print_outcome(as_json: bool, result: Result<Outcome, Failure>) -> ExitCode {
     let result = result.and_then(|outcome| {
         let mut out = io::stdout().lock();

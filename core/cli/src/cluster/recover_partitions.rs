@@ -113,7 +113,6 @@ impl RecoverPartitionsArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub fn run(args: &RecoverPartitionsArgs, client: &ClientArgs, timeout_secs: u64) -> ExitCode {
     print_outcome(client.json, recover(args, client, timeout_secs))
 }

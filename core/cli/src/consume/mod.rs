@@ -39,7 +39,6 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
 
 /// Runs the command.
-#[must_use]
 pub fn run(args: &ConsumeArgs) -> ExitCode {
     let outcome = access::connect(&args.client).and_then(|mut brokers| match &args.group {
         None => consume_standalone(&mut brokers, args),

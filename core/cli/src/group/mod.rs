@@ -24,7 +24,6 @@ use crate::cluster::change::print_progress;
 use crate::cluster::{Failure, Outcome, access, print_outcome, table};
 
 /// Runs one command.
-#[must_use]
 pub fn run(args: &GroupArgs) -> ExitCode {
     print_outcome(args.client.json, execute(args))
 }

@@ -24,7 +24,6 @@ use crate::cluster::{Failure, Outcome, access, print_outcome};
 const FAILED_RANGES_MAX: usize = 1000;
 
 /// Runs the command.
-#[must_use]
 pub fn run(args: &ProduceArgs) -> ExitCode {
     print_outcome(args.client.json, execute(args))
 }

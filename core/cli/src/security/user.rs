@@ -40,7 +40,6 @@ const PASSWORD_CHANGED_MESSAGE: &str = "has a new password";
 type Mechanisms = BTreeMap<Mechanism, i32>;
 
 /// Runs one command.
-#[must_use]
 pub fn run(args: &UserArgs) -> ExitCode {
     print_outcome(args.client.json, execute(args))
 }

@@ -41,7 +41,6 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 
 /// Runs one command.
-#[must_use]
 pub fn run(args: &TopicArgs) -> ExitCode {
     print_outcome(args.client.json, execute(args))
 }

@@ -105,7 +105,7 @@ impl Controller {
             let row = EntryResult::default().with_entity(parts.collect());
             entries.push(match command {
                 Ok(command) => {
-                    commands.extend(Some(command).filter(|_| !request.validate_only && !is_retry));
+                    commands.extend((!request.validate_only && !is_retry).then_some(command));
                     row.with_error_message(None)
                 }
                 Err(EntryError { code, message }) => {

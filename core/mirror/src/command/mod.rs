@@ -30,7 +30,6 @@ use self::args::{MirrorArgs, MirrorCommand, Topics};
 use self::cluster::ClusterClient;
 
 /// Runs a `mirror` command.
-#[must_use]
 pub fn run(args: &MirrorArgs) -> ExitCode {
     let outcome = ClusterClient::new(args).and_then(|mut cluster| match &args.command {
         MirrorCommand::Check(selection) => start::check(&mut cluster, selection),

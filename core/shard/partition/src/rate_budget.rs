@@ -44,7 +44,7 @@ impl Budget {
     fn update(&self, change: impl Fn(u64) -> u64) {
         let changed = |available_at_us| Some(change(available_at_us));
         // The closure always returns `Some`, so this cannot fail.
-        let _ = self.available_at_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed);
+        let _ = self.available_at_us.try_update(Ordering::Relaxed, Ordering::Relaxed, changed);
     }
 }
 

@@ -101,7 +101,7 @@ impl ChangeNotifications {
     fn try_reserve(&self, bytes: usize) -> bool {
         let with_these = |queued_bytes| Some(queued_bytes + bytes).filter(|total| *total <= QUEUED_BYTES_MAX);
         self.wants_batches.load(Ordering::Relaxed)
-            && self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, with_these).is_ok()
+            && self.queued_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, with_these).is_ok()
     }
 
     /// Adds a mark, and returns the fetch that waits for one.

@@ -141,7 +141,7 @@ fn load_batch(coordinator: &mut impl Coordinator, batch: &[u8]) -> Result<(), Ba
         return Ok(());
     }
     let producer = ProducerIdAndEpoch { id: info.producer_id, epoch: info.producer_epoch };
-    let producer = Some(producer).filter(|_| info.is_transactional());
+    let producer = info.is_transactional().then_some(producer);
     for record in &records {
         let record = record?;
         let Some(key) = record.key else { continue };

@@ -97,7 +97,7 @@ impl NodeStatus {
             lacks_store: flags & 16 != 0,
         };
         let connected =
-            body.chunks_exact(4).take(CONNECTED_MAX).map(|mut id| NodeId(id.get_i32_le())).collect();
+            body.as_chunks().0.iter().take(CONNECTED_MAX).map(|id| NodeId(i32::from_le_bytes(*id))).collect();
         Some(Self { health, latency_ms, connected })
     }
 }

@@ -209,8 +209,7 @@ impl ShareLeaders {
                 .partitions
                 .iter()
                 .any(|request_partition| request_partition.delivery.has_records_or_error());
-            pending.fetch_params =
-                Some(fetch_params).filter(|_| !has_changes && (!is_wait_over || should_retry));
+            pending.fetch_params = (!has_changes && (!is_wait_over || should_retry)).then_some(fetch_params);
         }
         if pending.fetch_params.is_none() {
             pending.deadline_ms = pending.deadline_ms.min(now_ms + write_timeout_ms(context));

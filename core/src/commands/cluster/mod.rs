@@ -11,7 +11,6 @@ pub use chronik_core_cli::cluster::{Failure, plan, view};
 use crate::config::cli::ClusterArgs;
 
 /// Runs one command.
-#[must_use]
 pub fn run(args: &ClusterArgs) -> ExitCode {
     chronik_core_cli::cluster::run(args, recover::command, crate::commands::store::restore::run)
 }

@@ -22,7 +22,6 @@ use chronik_core_cli::cluster::print_outcome;
 use crate::config::cli::{StoreArgs, StoreCommand};
 
 /// Runs a `store` command.
-#[must_use]
 pub fn run(args: &StoreArgs) -> ExitCode {
     let outcome = match &args.command {
         StoreCommand::Check(check) => check::run(&args.client, check),

@@ -42,7 +42,7 @@ impl Peers {
             if now_ms >= since_ms + LOG_AFTER_MS
                 && network
                     .next_congestion_log_ms
-                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, defer)
+                    .try_update(Ordering::Relaxed, Ordering::Relaxed, defer)
                     .is_ok()
             {
                 tracing::warn!(

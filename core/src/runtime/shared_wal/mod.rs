@@ -156,6 +156,7 @@ pub(crate) struct ShardSide {
 impl ShardSide {
     /// Makes a write durable in the shared WAL. Otherwise returns the write that the shard must perform itself, which includes
     /// those that it has shared before, and then report with [`Self::on_own_write`].
+    #[expect(clippy::result_large_err, reason = "a box would cost an allocation for most writes under load")]
     pub(crate) async fn try_share(
         &mut self,
         mut write: WalWrite,

@@ -209,7 +209,7 @@ impl Port {
         let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let connections_max =
             connections_max(open_files.unwrap_or(u64::MAX)) * self.limits.connections_factor;
-        for id in 0.. {
+        for id in 0..=u64::MAX {
             let Ok((socket, client)) = listener.accept().await else {
                 sleep(ACCEPT_BACKOFF).await;
                 continue;

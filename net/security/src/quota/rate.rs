@@ -121,7 +121,7 @@ impl Rate {
 
 fn update_atomic(number: &AtomicU64, update: impl Fn(u64) -> u64) {
     // This cannot fail, because the closure always returns `Some`.
-    let _ = number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |current| Some(update(current)));
+    let _ = number.try_update(Ordering::Relaxed, Ordering::Relaxed, |current| Some(update(current)));
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ impl SubjectAltName {
                     .map(IpAddr::from)
                     .or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
                     .ok()?;
-                Some(Self::Ip(address)).filter(|_| address == address.to_canonical())
+                (address == address.to_canonical()).then_some(Self::Ip(address))
             }
             _ => None,
         }

@@ -431,8 +431,8 @@ pub(super) fn split_parts(body: Bytes, part_count: usize) -> Result<Vec<Bytes>, 
     let (table, _) = body.split_at(part_count * LENGTH_BYTES);
     let mut position = table.len();
     let mut parts = Vec::with_capacity(part_count);
-    for length in table.chunks_exact(LENGTH_BYTES) {
-        let length = U32::ref_from_bytes(length).map_or(0, |length| length.get() as usize);
+    for length in table.as_chunks::<LENGTH_BYTES>().0 {
+        let length = U32::from_bytes(*length).get() as usize;
         let end = position.checked_add(length).filter(|end| *end <= body.len()).ok_or(FrameError::Parts)?;
         parts.push(body.slice(position..end));
         position = end;

@@ -317,7 +317,7 @@ impl World {
                 .segment_bounds(start)
                 .filter(|one| one.base_offset < files.synced().segment_base)?
                 .base_offset;
-            Some((node, log_path(&directory, base))).filter(|_| base == start)
+            (base == start).then_some((node, log_path(&directory, base)))
         };
         let replicated = partitions(snapshot)
             .into_iter()

@@ -131,7 +131,8 @@ fn java_clients(clusters: &[Nodes], plan: &CostPlan) -> Vec<Vec<Counters>> {
     for round in 0..=plan.rounds {
         for (nodes, runs) in clusters.iter().zip(&mut runs) {
             // The first round lets the clients compile their code.
-            runs.extend(Some(measure(nodes)).filter(|_| round > 0));
+            let run = measure(nodes);
+            runs.extend((round > 0).then_some(run));
         }
     }
     runs

@@ -76,7 +76,7 @@ fn any_crash_exposes_stale_batch() -> bool {
             if is_done && round % 4 == 1 {
                 let job = rig.log.sync().unwrap();
                 is_done = rig.run(job).is_ok();
-                checkpoint = Some(rig.log.synced()).filter(|_| is_done).or(checkpoint);
+                checkpoint = is_done.then_some(rig.log.synced()).or(checkpoint);
             }
             is_done
         });

@@ -43,7 +43,6 @@ const ADMIN_COMMON_NAME: &str = "admin";
 const VALIDITY_DAYS: u32 = 3_650;
 
 /// Runs the command.
-#[must_use]
 pub fn run(args: &InitArgs) -> ExitCode {
     print_outcome(false, execute(args).map_err(Failure::Refused))
 }

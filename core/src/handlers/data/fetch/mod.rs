@@ -92,7 +92,7 @@ pub fn start(
     };
     let next_position = SessionPosition { epoch: next_epoch(position.epoch), ..position };
     let (api, is_incremental, connection_id) = (header.api.name(), plan.incremental, connection.id);
-    let rack = Some(&*request.rack_id).filter(|_| header.api_version >= RACK_MIN_VERSION);
+    let rack = (header.api_version >= RACK_MIN_VERSION).then_some(&*request.rack_id);
     let partition_count = context.sessions.borrow().plan_partition_count(&plan);
     let watch = context.watches.borrow_mut().take(connection_id, rack, &snapshot, partition_count);
     let mut authorizer =

@@ -267,7 +267,7 @@ fn decode_cache_reports(body: &[u8]) -> Result<Vec<CacheReport>, Malformed> {
         index: RaftIndex(row.get_u64_le()),
         term: Term(row.get_u64_le()),
     };
-    Ok(body.chunks_exact(CACHE_REPORT_BYTES).map(report).collect())
+    Ok(body.as_chunks::<CACHE_REPORT_BYTES>().0.iter().map(|row| report(row)).collect())
 }
 
 fn encode_leaders(events: &[LeaderEvent]) -> Frame {

@@ -161,8 +161,11 @@ fn token_header_cannot_choose_the_algorithm_or_key() {
 
     // The public key is known to everyone, so accepting it as an HMAC secret would let anybody sign tokens.
     let modulus = URL_SAFE_NO_PAD.decode(provider.jwk()["n"].as_str().unwrap()).unwrap();
-    let forger =
-        Provider { algorithm: Algorithm::HS256, private_key: EncodingKey::from_secret(&modulus), kid: "r" };
+    let forger = Provider {
+        algorithm: Algorithm::HS256,
+        private_key: EncodingKey::from_secret(&modulus).unwrap(),
+        kid: "r",
+    };
     assert_eq!(check(&keys, &forger.sign(&claims())), Err(TokenError::Algorithm));
 
     let header_with_embedded_key =
