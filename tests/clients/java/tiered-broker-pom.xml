@@ -6,8 +6,8 @@
   <artifactId>tiered-broker</artifactId>
   <version>1</version>
   <properties>
-    <kafka.version>4.3.1</kafka.version>
-    <log4j.version>2.25.3</log4j.version>
+    <kafka.version>4.3.2</kafka.version>
+    <log4j.version>2.26.1</log4j.version>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>
