@@ -1,6 +1,6 @@
 //! Runs every decoder on mutations of valid inputs, for a bounded time in each run of the suite. The test
 //! calls the same functions as the libFuzzer targets. For longer fuzzing, run
-//! `cargo +nightly fuzz run <target>` in `tests/fuzz`.
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run <target>` in `tests/fuzz`.
 //!
 //! `CHRONIK_FUZZ_MS` sets the CPU milliseconds per target, and `CHRONIK_SEED` sets the seed.
 
