@@ -219,6 +219,45 @@ fn preallocation_does_not_waste_disk_space() {
     assert!(used <= 2 * 160, "160 MiB of records take {used} MiB");
 }
 
+/// Most shards are idle, so their WALs have no spare segment. The reserve is about one short segment per shard.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn a_node_with_many_shards_keeps_restarting_on_a_disk_that_producers_filled() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(600) else { return };
+    let mut broker =
+        Broker::start_with("full-restarts", Options::default().shards(16).data_dir(&disk.path().join("d")));
+    command(&broker, "topic create kept --partitions 16");
+    command(&broker, "topic create full --partitions 1");
+    let (mut connection, small, large) = (broker.connect(), batch(&[vec![7]]), batch(&[vec![7; 512 << 10]]));
+    for partition in 0..16 {
+        assert_eq!(connection.produce("kept", partition, small.clone()).unwrap().error, ErrorCode::None);
+    }
+    eventually("the disk is full", TIMEOUT, || {
+        (0..50).any(|_| {
+            connection.produce("full", 0, large.clone()).unwrap().error == ErrorCode::KafkaStorageError
+        })
+    });
+    for restart in 0..8 {
+        match restart % 4 {
+            0 | 1 => broker.stop_cleanly(),
+            _ => broker.kill(),
+        }
+        broker.restart();
+    }
+    command(&broker, "topic delete full");
+    // These batches are larger than the segments with which the shards have started.
+    let mut connection = broker.connect();
+    for partition in 0..16 {
+        eventually("the partition accepts records again", TIMEOUT, || {
+            connection.produce("kept", partition, large.clone()).unwrap().error == ErrorCode::None
+        });
+    }
+    broker.kill();
+    broker.restart();
+    assert_eq!(metric(&broker.admin_address(), "chronik_partition_log_end_offset{topic=\"kept\""), 32.0);
+}
+
 /// Node 1 has the smallest disk and falls behind. Node 3 never runs out of space.
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]

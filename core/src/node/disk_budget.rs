@@ -25,8 +25,11 @@ const IDLE_BYTES_MAX: u64 = 288 << 20;
 /// Size of the first WAL segment in the case where a full-size segment is prepared at startup.
 const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
 
-/// Space that a shard needs in order to start: one short segment.
+/// Space that a shard usually takes in order to start: one short segment.
 pub(super) const RESTART_SHARD_BYTES: u64 = 4 << 20;
+
+/// Lower limit to which short segments are reduced on a nearly full disk.
+const SHORT_SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
 /// Returns the size of the file system that holds `path`, or `u64::MAX` if the file system does not report a
 /// size.
@@ -64,6 +67,17 @@ pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, usable_bytes: u64, s
     }
 }
 
+/// Reduces short segments, so that one for each shard takes at most a sixteenth of the free space. Every start adds a
+/// segment to each WAL, and old ones are removed only later. A node that cannot start cannot delete records either.
+pub(super) fn fit_short_segments(wal: &mut WalConfig, free_bytes: u64, shards: u16) {
+    while wal.busy_bytes > 0
+        && wal.first_segment_bytes > SHORT_SEGMENT_BYTES_MIN
+        && wal.first_segment_bytes * u64::from(shards) > free_bytes / 16
+    {
+        wal.first_segment_bytes /= 2;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use chronik_wal::identity::Identity;
@@ -76,6 +90,23 @@ mod tests {
         let mut wal = WalConfig::new(Path::new("/"), Identity::new(NodeId(1), [1; 16], 1).wal(ShardId(0)));
         fit_wal(&mut wal, 1 << 40, 100 << 20, 4);
         assert_eq!((wal.first_segment_bytes, wal.busy_bytes > 0), (RESTART_SHARD_BYTES, true));
+    }
+
+    /// As in a crash loop, no segment is ever removed.
+    #[test]
+    fn twenty_restarts_fit_into_the_part_of_the_reserve_that_followers_leave() {
+        for (disk_mib, shards) in [(600, 16), (2_048, 32), (10_240, 96), (1 << 20, 96)] {
+            let mut free_bytes = default_reserve(disk_mib << 20, shards) / 4;
+            for restart in 0..20 {
+                let mut wal =
+                    WalConfig::new(Path::new("/"), Identity::new(NodeId(1), [1; 16], 1).wal(ShardId(0)));
+                fit_wal(&mut wal, disk_mib << 20, 0, shards);
+                fit_short_segments(&mut wal, free_bytes, shards);
+                let needed_bytes = wal.first_segment_bytes * u64::from(shards);
+                assert!(needed_bytes < free_bytes, "{disk_mib} MiB, {shards} shards, restart {restart}");
+                free_bytes -= needed_bytes;
+            }
+        }
     }
 
     #[test]

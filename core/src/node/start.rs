@@ -466,11 +466,13 @@ fn wal_config(
     let wal_root = identity.wal_root(&config.data_dir);
     // A restart must not spend the reserve on full-size segments. A separate WAL disk has none.
     let reserve_bytes = if identity.wal_dir.is_some() { 0 } else { disk_reserve_bytes };
-    let usable_bytes = match identity.cluster_id {
-        Some(_) => disk_budget::free_bytes(wal_root).saturating_sub(reserve_bytes),
-        None => u64::MAX,
-    };
+    let free_bytes = identity.cluster_id.as_ref().map_or(u64::MAX, |_| disk_budget::free_bytes(wal_root));
+    let usable_bytes = free_bytes.saturating_sub(reserve_bytes);
     disk_budget::fit_wal(&mut wal, disk_budget::file_system_bytes(wal_root), usable_bytes, shards);
+    // A change of the number of shards that does not fit is undone instead.
+    if shards == identity.shards {
+        disk_budget::fit_short_segments(&mut wal, free_bytes, shards);
+    }
     if !copy_on_write::supports_direct_writes(&identity_path(&config.data_dir)) {
         wal.placed_bytes_min = usize::MAX;
     }
