@@ -198,6 +198,8 @@ impl ClientConfig<'_> {
                 .with_service_account_path(self.keys.require("GOOGLE_APPLICATION_CREDENTIALS")?),
         };
         let builder = self.settings.endpoint.iter().fold(builder, |builder, url| builder.with_base_url(url));
+        // Bulk deletes need the JSON API. All other requests use the XML API, and some endpoints offer only that.
+        let builder = builder.with_disable_bulk_delete(true);
         let builder = builder.with_bucket_name(self.bucket).with_client_options(self.options()?);
         into_shared_store(builder.with_retry(no_retries()).with_http_connector(BoundedConnector).build())
     }
