@@ -19,7 +19,7 @@ use chronik_tests::topics::{create, delete};
 use chronik_tests::{lock, paths};
 use chronik_wal::tiered::{ObjectKey, StoreRequest};
 use chronik_wal_remote::{Credentials, Store, StoreSettings, StoreUrl};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose};
 
 use crate::tiered_topics::command;
 
@@ -38,13 +38,16 @@ impl Emulator {
             (paths::scratch("emulator"), free_port(), toolchain::store_emulators());
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         authority.distinguished_name.push(DnType::CommonName, "test CA");
         let (authority, key) = (
             CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap(),
             KeyPair::generate().unwrap(),
         );
-        let certificate =
-            CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &authority).unwrap();
+        let mut server = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        // Python checks certificates strictly.
+        server.use_authority_key_identifier_extension = true;
+        let certificate = server.signed_by(&key, &authority).unwrap();
         for (name, pem) in [
             ("ca.pem", authority.pem()),
             ("server.pem", certificate.pem()),

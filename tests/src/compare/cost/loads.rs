@@ -89,14 +89,24 @@ fn at_rate(plan: &CostPlan, rate: u64) -> String {
 
 fn at_tail(nodes: &Nodes, plan: &CostPlan, groups: u32) -> Counters {
     create_topic(nodes, PARTITIONS, &[]);
-    let _consumers = Vec::from_iter((0..groups).map(|number| {
+    let start_consumer = |number: u32| {
         let group = format!("group-{number}");
         nodes.spawn_bench(&group, &format!("-t t -m consume -c 1 -w 0s -d 1h --consumer-group {group}"))
-    }));
-    let produce_and_deliver = |flags: &str| {
+    };
+    let mut consumers = Vec::from_iter((0..groups).map(start_consumer));
+    let mut produce_and_deliver = |flags: &str| {
         nodes.bench(&format!("{SMALL} {flags}"));
         let bytes = nodes.metric(BYTES_IN) * f64::from(groups);
-        eventually("each group has all records", TIMEOUT, || nodes.metric(BYTES_OUT) >= bytes);
+        eventually("each group has all records", TIMEOUT, || {
+            // A consumer ends after three idle seconds, which can pass while it waits for the other groups.
+            for (number, consumer) in (0..).zip(&mut consumers) {
+                if let Some(status) = consumer.exit_status() {
+                    assert!(status.success(), "the consumer of group-{number} ended with {status}");
+                    *consumer = start_consumer(number);
+                }
+            }
+            nodes.metric(BYTES_OUT) >= bytes
+        });
     };
     produce_and_deliver("-n 1000");
     cost_of(nodes, || produce_and_deliver(&at_rate(plan, 10_000)))
