@@ -23,8 +23,11 @@ use crossbeam::utils::CachePadded;
 
 pub use self::disk::ScheduledDisk;
 use self::gate::WAIT_US_MAX;
+#[doc(hidden)]
 pub use self::gate::{Gate, Grant};
+#[doc(hidden)]
 pub use self::queue::Access;
+#[doc(hidden)]
 pub use self::window::WalActivity;
 
 /// A longer WAL write counts as this long, so that the sum of squares cannot overflow.
@@ -76,6 +79,7 @@ impl ShardLoad {
     }
 
     /// Adds the writes since the last call, and the current pressure, to `total`.
+    #[doc(hidden)]
     pub fn drain_into(&self, total: &mut WalActivity) {
         let writes = self.writes.swap(0, Ordering::Relaxed);
         total.writes += writes;

@@ -10,7 +10,7 @@
 //! shard 2 ─ write 3 ─┴─▶ shared write 1   ─ write 4 ─┴─▶ shared write 2
 //! ```
 //!
-//! Reading order: [`format`], [`deferred`] (a shard's side), [`writer`] (the node's side), [`replay`].
+//! Reading order: [`mod@format`], [`deferred`] (a shard's side), [`writer`] (the node's side), [`mod@replay`].
 //!
 //! Invariants:
 //! - A copy is overwritten or removed only after its write is durable in the shard's own segment.

@@ -126,8 +126,10 @@ pub struct ShardMetrics {
     /// Bytes that fetches served from read-ahead.
     pub read_ahead_bytes: Counter,
     /// Memory of the node's read cache, as of the last shard report. Shard 0 only.
+    #[doc(hidden)]
     pub read_cache_bytes: Counter,
     /// Bytes that consumers' reads got from the node's read cache, as of the last shard report. Shard 0 only.
+    #[doc(hidden)]
     pub read_cache_hit_bytes: Counter,
     /// Segments created by reusing a file from the segment pool.
     pub segments_reused: Counter,
@@ -146,10 +148,13 @@ pub struct ShardMetrics {
     /// Bytes written to the WAL.
     pub wal_bytes: Counter,
     /// Number of the shard's WAL writes that the shared WAL has made durable.
+    #[doc(hidden)]
     pub shared_wal_writes: Counter,
     /// Number of writes and syncs of the node's shared WAL. Shard 0 only.
+    #[doc(hidden)]
     pub shared_wal_syncs: Counter,
     /// Bytes written to the node's shared WAL. Shard 0 only.
+    #[doc(hidden)]
     pub shared_wal_bytes: Counter,
     /// Record bytes written to partition files by write-behind.
     pub file_bytes: Counter,
@@ -167,8 +172,10 @@ pub struct ShardMetrics {
     /// Shard 0 only.
     pub background_wait_us: Counter,
     /// The window of the I/O scheduler, as of the last shard report. Shard 0 only.
+    #[doc(hidden)]
     pub background_window_bytes: Counter,
     /// Number of pauses in which a connection's requests have accumulated.
+    #[doc(hidden)]
     pub coalescing_pauses: Counter,
     /// Number of times the shard was woken by its safety timer (the periodic timer that guards against lost
     /// wake-ups), as of the last shard report.
