@@ -224,9 +224,10 @@ fn preallocation_does_not_waste_disk_space() {
 #[ignore = "needs root: run tests/run-ignored"]
 fn a_node_with_many_shards_keeps_restarting_on_a_disk_that_producers_filled() {
     let _machine = lock::machine_exclusive();
-    let Some(disk) = LoopDisk::mount(600) else { return };
-    let mut broker =
-        Broker::start_with("full-restarts", Options::default().shards(16).data_dir(&disk.path().join("d")));
+    // The disk must hold the WALs of sixteen busy shards at the end.
+    let Some(disk) = LoopDisk::mount(1_200) else { return };
+    let options = Options::default().shards(16).argument("--disk-reserve=72MiB");
+    let mut broker = Broker::start_with("full-restarts", options.data_dir(&disk.path().join("d")));
     command(&broker, "topic create kept --partitions 16");
     command(&broker, "topic create full --partitions 1");
     let (mut connection, small, large) = (broker.connect(), batch(&[vec![7]]), batch(&[vec![7; 512 << 10]]));
