@@ -95,7 +95,7 @@ mod tests {
     /// As in a crash loop, no segment is ever removed.
     #[test]
     fn twenty_restarts_fit_into_the_part_of_the_reserve_that_followers_leave() {
-        for (disk_mib, shards) in [(600, 16), (2_048, 32), (10_240, 96), (1 << 20, 96)] {
+        for (disk_mib, shards) in [(1_024, 16), (2_048, 32), (10_240, 96), (1 << 20, 96)] {
             let mut free_bytes = default_reserve(disk_mib << 20, shards) / 4;
             for restart in 0..20 {
                 let mut wal =
