@@ -259,6 +259,46 @@ fn a_node_with_many_shards_keeps_restarting_on_a_disk_that_producers_filled() {
     assert_eq!(metric(&broker.admin_address(), "chronik_partition_log_end_offset{topic=\"kept\""), 32.0);
 }
 
+/// All shards become busy at once, and their WALs would need more than the free space and the reserve together.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn growing_wals_leave_space_for_restarts_and_deletions() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(1_300) else { return };
+    let mut broker =
+        Broker::start_with("growing-wals", Options::default().shards(16).data_dir(&disk.path().join("d")));
+    command(&broker, "topic create wide --partitions 512");
+    let filler = disk.fill(300 << 10);
+    let (mut connection, value, mut acknowledged) = (broker.connect(), batch(&[vec![7; 32 << 10]]), 0);
+    eventually("the disk is full", TIMEOUT, || {
+        let send = |partition| connection.send_produce("wide", partition, value.clone()).unwrap();
+        let sent = Vec::from_iter((0..512).map(send));
+        let errors =
+            Vec::from_iter(sent.iter().map(|header| connection.produce_response(header).unwrap().error));
+        acknowledged += errors.iter().filter(|error| **error == ErrorCode::None).count();
+        errors.contains(&ErrorCode::KafkaStorageError)
+    });
+    for _ in 0..5 {
+        let free_mib = free_mib(&disk.path());
+        assert!(free_mib >= 10, "{free_mib} MiB are free");
+        broker.kill();
+        broker.restart();
+    }
+    let records = metric(&broker.admin_address(), "chronik_partition_log_end_offset{topic=\"wide\"");
+    assert!(records >= acknowledged as f64, "{records} of {acknowledged} records");
+    command(&broker, "topic delete wide");
+    std::fs::remove_file(filler).expect("the filler can be deleted");
+    command(&broker, "topic create next --partitions 1");
+    eventually("the node accepts records again", TIMEOUT, || {
+        broker.connect().produce("next", 0, value.clone()).unwrap().error == ErrorCode::None
+    });
+}
+
+fn free_mib(directory: &Path) -> u64 {
+    let output = run("df", Command::new("df").args(["-m", "--output=avail"]).arg(directory));
+    output.split_whitespace().last().unwrap().parse().unwrap()
+}
+
 /// Node 1 has the smallest disk and falls behind. Node 3 never runs out of space.
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]

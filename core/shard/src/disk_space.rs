@@ -83,6 +83,13 @@ impl Shard {
     pub fn set_initial_free_space(&mut self, free_bytes: u64) {
         self.context.wal.set_disk_low(free_bytes < self.context.limits.disk_reserve_bytes.saturating_mul(2));
     }
+
+    /// Keeps the WAL's growth out of the last quarter of the reserve, like the records of followers. Call this before the
+    /// first step, if the WAL is on the disk of the data directory. Internal.
+    #[doc(hidden)]
+    pub fn protect_reserve_from_wal(&mut self) {
+        self.context.wal.set_free_space_floor(self.context.limits.disk_reserve_bytes / 4);
+    }
 }
 
 impl ShardContext {

@@ -67,8 +67,9 @@ pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, usable_bytes: u64, s
     }
 }
 
-/// Reduces short segments, so that one for each shard takes at most a sixteenth of the free space. Every start adds a
-/// segment to each WAL, and old ones are removed only later. A node that cannot start cannot delete records either.
+/// Reduces short segments, so that one for each shard takes at most a sixteenth of `free_bytes`. Every start adds a
+/// segment to each WAL, also on a full disk, and old ones are removed only later.
+/// A node that cannot start cannot delete records either.
 pub(super) fn fit_short_segments(wal: &mut WalConfig, free_bytes: u64, shards: u16) {
     while wal.busy_bytes > 0
         && wal.first_segment_bytes > SHORT_SEGMENT_BYTES_MIN

@@ -165,6 +165,9 @@ impl ShardTask {
             start.open_with_formation_delay(&*disk, delay_ms).map_err(error_to_string)?,
         ));
         shard.borrow_mut().set_initial_free_space(super::disk_budget::free_bytes(&params.data_dir));
+        if params.wal.directory.starts_with(&params.data_dir) {
+            shard.borrow_mut().protect_reserve_from_wal();
+        }
         if params.shard.0 == 0 {
             let repaired = super::repaired::list(&*disk, &params.data_dir).map_err(error_to_string)?;
             shard.borrow_mut().announce_repairs(repaired);

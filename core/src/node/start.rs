@@ -469,6 +469,9 @@ fn wal_config(
     let free_bytes = identity.cluster_id.as_ref().map_or(u64::MAX, |_| disk_budget::free_bytes(wal_root));
     let usable_bytes = free_bytes.saturating_sub(reserve_bytes);
     disk_budget::fit_wal(&mut wal, disk_budget::file_system_bytes(wal_root), usable_bytes, shards);
+    if reserve_bytes > 0 {
+        disk_budget::fit_short_segments(&mut wal, reserve_bytes, shards);
+    }
     // A change of the number of shards that does not fit is undone instead.
     if shards == identity.shards {
         disk_budget::fit_short_segments(&mut wal, free_bytes, shards);

@@ -381,8 +381,8 @@ impl ShardWal {
         self.open_write.frames.push(end);
         self.seal();
         self.open_write.sequence = WalSeq(self.open_write.sequence.0 + 1);
-        self.open_write.segment_len =
-            self.segments.plan_len(self.open_write.sequence, required_len, &self.config);
+        let len = self.unprepared_segment_len(required_len);
+        self.open_write.segment_len = self.segments.plan_len(self.open_write.sequence, len, &self.config);
         self.open_write.position = FIRST_WRITE_POSITION;
     }
 

@@ -11,6 +11,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::segments::{FreeSlot, Segment};
 use super::{WalConfig, slot_path};
@@ -23,6 +24,27 @@ use crate::types::WalSeq;
 /// hundreds.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
+/// The error of a job whose segment would take the free space below the floor. The job has changed nothing.
+#[derive(Debug, thiserror::Error)]
+#[error("the disk has too little free space for a longer WAL segment")]
+struct GrowthDenied;
+
+pub(super) fn is_growth_denied(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<GrowthDenied>())
+}
+
+/// Disk space that a job is about to allocate. All shards grow at the same time when a load starts, so each must count
+/// the claims of the others.
+struct SpaceClaim(u64);
+
+static CLAIMED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+impl Drop for SpaceClaim {
+    fn drop(&mut self) {
+        CLAIMED_BYTES.fetch_sub(self.0, Ordering::SeqCst);
+    }
+}
+
 /// A segment that is being prepared.
 #[derive(Debug)]
 pub(super) struct SegmentPreparation {
@@ -32,6 +54,8 @@ pub(super) struct SegmentPreparation {
     pub(super) retired: Vec<Segment>,
     /// Whether an entry is waiting for this segment.
     pub(super) has_waiter: bool,
+    /// The free space that must remain after the segment is allocated, or 0 for no limit.
+    pub(super) floor_bytes: u64,
     /// End of the part that is already written, with zeros or by the slot's previous segment.
     filled_bytes: u64,
     /// The value of `filled_bytes` when preparation began.
@@ -50,6 +74,7 @@ impl SegmentPreparation {
             free_slot: free,
             retired,
             has_waiter: false,
+            floor_bytes: 0,
             filled_bytes: filled,
             filled_at_start: filled,
             filled_after_job: None,
@@ -86,6 +111,7 @@ impl SegmentPreparation {
             path: path(slot),
             directory: config.directory.clone(),
             len,
+            floor_bytes: self.floor_bytes,
             zero_range: (self.filled_bytes, to),
             is_first_chunk: self.filled_bytes == self.filled_at_start,
             is_new: self.free_slot.filled_len != Some(len),
@@ -108,6 +134,7 @@ pub struct WalJob {
     path: PathBuf,
     directory: PathBuf,
     len: u64,
+    floor_bytes: u64,
     /// The range to fill with zeros.
     zero_range: (u64, u64),
     /// Whether this is the first piece of the segment.
@@ -138,6 +165,23 @@ impl WalJob {
         )
     }
 
+    /// Claims the space that the first piece allocates, if the segment has a floor.
+    fn claim_space(&self, disk: &dyn Disk) -> io::Result<Option<SpaceClaim>> {
+        if self.floor_bytes == 0 || !self.is_first_chunk {
+            return Ok(None);
+        }
+        let claim = SpaceClaim(self.len - self.zero_range.0);
+        // ORDER: read the claims first. One that ends meanwhile is then counted twice, and never not at all.
+        let claimed_bytes = CLAIMED_BYTES.fetch_add(claim.0, Ordering::SeqCst) + claim.0;
+        match disk.free_space(&self.directory) {
+            Ok(free_bytes) if free_bytes < self.floor_bytes + claimed_bytes => {
+                Err(io::Error::new(io::ErrorKind::StorageFull, GrowthDenied))
+            }
+            // The allocation decides if the free space is unknown.
+            _ => Ok(Some(claim)),
+        }
+    }
+
     /// Runs the job, blocking.
     ///
     /// # Errors
@@ -145,6 +189,7 @@ impl WalJob {
     /// in every case.
     pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
         let disk = &RetryOnEmfile(disk);
+        let claim = self.claim_space(disk)?;
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let (from, to) = self.zero_range;
         if from < to {
@@ -156,6 +201,7 @@ impl WalJob {
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
                     result => result?,
                 }
+                drop(claim);
                 destroy::truncate(&*file, self.len, Reason::WalSuperseded)?;
             }
             let len = usize::try_from(to - from).expect("a piece fits memory");

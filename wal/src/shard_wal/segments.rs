@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
-use super::preparation::{SegmentPreparation, WalJob};
+use super::preparation::{SegmentPreparation, WalJob, is_growth_denied};
 use super::{ShardWal, WalConfig, WalError, slot_path};
 use crate::frame::{BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER_BYTES, padded_write_len};
 use crate::types::WalSeq;
@@ -58,8 +58,8 @@ pub(crate) struct Segments {
     quarantined_bytes: u64,
     /// Whether releasing segments is suspended.
     is_release_suspended: bool,
-    /// The required length of each upcoming segment that must hold a frame too large for a regular segment.
-    oversized_lens: BTreeMap<WalSeq, u64>,
+    /// The length of each upcoming segment for which frames have been positioned, unless that is the regular length.
+    planned_lens: BTreeMap<WalSeq, u64>,
     /// The segment length requested for a frame that is about to be added.
     requested_len: Option<u64>,
     /// The first segment that may refer to directly written batches. This and all later segments have the
@@ -85,7 +85,7 @@ impl Segments {
             retry_at_ms: None,
             quarantined_bytes,
             is_release_suspended: false,
-            oversized_lens: BTreeMap::new(),
+            planned_lens: BTreeMap::new(),
             requested_len: None,
             direct_writes_from: None,
         }
@@ -139,19 +139,20 @@ impl Segments {
         Some(beyond.map(|segment| segment.len - 2 * BLOCK as u64).sum())
     }
 
-    /// Returns the length that the upcoming segment `sequence` will have. `required_len` is the length that the
-    /// next frame requires. A segment that is prepared or being prepared keeps its length.
-    pub(crate) fn plan_len(&mut self, sequence: WalSeq, required_len: u64, config: &WalConfig) -> u64 {
-        let in_preparation = self.preparing.iter().map(|in_progress| &in_progress.segment);
-        let existing =
-            self.prepared.iter().chain(in_preparation).find(|segment| segment.sequence == sequence);
-        if let Some(existing) = existing {
-            return existing.len;
+    /// Returns the length that the upcoming segment `sequence` will have. A segment that is prepared or being prepared
+    /// keeps its length, and any other gets `len`.
+    pub(crate) fn plan_len(&mut self, sequence: WalSeq, len: u64, config: &WalConfig) -> u64 {
+        if let Some(prepared) = self.prepared.iter().find(|segment| segment.sequence == sequence) {
+            return prepared.len;
         }
-        if required_len > config.segment_bytes {
-            self.oversized_lens.insert(sequence, required_len);
+        let in_preparation = self.preparing.as_ref().map(|in_progress| in_progress.segment);
+        // The preparation may still fail, and its retry must not be shorter.
+        let len =
+            in_preparation.filter(|segment| segment.sequence == sequence).map_or(len, |segment| segment.len);
+        if len != config.segment_bytes {
+            self.planned_lens.insert(sequence, len);
         }
-        required_len.max(config.segment_bytes)
+        len
     }
 
     /// Returns whether a segment of at least this length is prepared after `sequence`. If not, requests that
@@ -170,9 +171,9 @@ impl Segments {
         false
     }
 
-    /// Returns the length of the next segment to prepare: `default_len`, unless a frame needs a longer one.
+    /// Returns the length of the next segment to prepare: `default_len`, unless frames need another one.
     fn next_len(&self, sequence: WalSeq, default_len: u64) -> u64 {
-        self.oversized_lens.get(&sequence).copied().or(self.requested_len).unwrap_or(0).max(default_len)
+        self.planned_lens.get(&sequence).copied().unwrap_or(self.requested_len.unwrap_or(0).max(default_len))
     }
 
     /// Returns the newest segment that is prepared or being prepared.
@@ -301,7 +302,7 @@ impl ShardWal {
         let free = self.segments.take_slot(&self.config, self.urgency())?;
         let newest = *self.segments.prepared.back().unwrap_or(self.segments.current());
         let sequence = WalSeq(newest.sequence.0 + 1);
-        // Frames that were already assigned to this segment were positioned for a full-size segment.
+        // Frames that were already assigned to this segment were positioned for its planned length, or the full one.
         let default_len = match sequence > self.open_write.sequence {
             true => self.next_segment_len(newest.len, free.filled_len != Some(self.config.segment_bytes)),
             false => self.config.segment_bytes,
@@ -313,6 +314,10 @@ impl ShardWal {
         let retired = std::mem::take(&mut self.segments.retired);
         let mut in_progress = SegmentPreparation::new(segment, free, retired, self.free_bytes_ahead());
         in_progress.has_waiter = has_waiter;
+        let is_growth = len > self.config.first_segment_bytes.max(free.filled_len.unwrap_or(0));
+        if is_growth && !has_waiter && sequence > self.open_write.sequence {
+            in_progress.floor_bytes = self.write_load.floor_bytes;
+        }
         self.segments.preparing = Some(in_progress);
         self.next_chunk_job()
     }
@@ -432,7 +437,7 @@ impl ShardWal {
         match result {
             Ok(()) if !in_progress.complete_chunk() => self.segments.preparing = Some(in_progress),
             Ok(()) => {
-                self.segments.oversized_lens.remove(&in_progress.segment.sequence);
+                self.segments.planned_lens.remove(&in_progress.segment.sequence);
                 self.segments.prepared.push_back(in_progress.segment);
                 self.segments.retry_at_ms = None;
                 self.is_urgent.set(false);
@@ -442,7 +447,13 @@ impl ShardWal {
                 // fills the slot again, because it is unknown how far the failed attempt got.
                 self.segments.free_slots.push_front(in_progress.free_slot);
                 self.segments.retired.extend(in_progress.retired);
-                self.segments.retry_at_ms = Some(now_ms + self.config.retry_ms);
+                let retry_at_ms = now_ms + self.config.retry_ms;
+                if is_growth_denied(&error) {
+                    self.is_urgent.set(false);
+                    self.write_load.stay_quiet_until(retry_at_ms);
+                } else {
+                    self.segments.retry_at_ms = Some(retry_at_ms);
+                }
             }
             Err(error) => {
                 let path = slot_path(&self.config.directory, in_progress.segment.slot);

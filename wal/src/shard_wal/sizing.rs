@@ -3,7 +3,7 @@
 //!
 //! A WAL is either *quiet* or *busy*. A quiet WAL uses short segments, prepares the next segment late and
 //! releases old segments immediately. It becomes busy when its write rate is high or a write has to wait for
-//! a segment, and stays busy until the process exits.
+//! a segment, and stays busy until the process exits or the disk has no space for its growth.
 
 use super::{ShardWal, WalConfig};
 
@@ -15,6 +15,9 @@ const WINDOW_MS: u64 = 1_000;
 pub(super) struct WriteLoad {
     pub(super) is_busy: bool,
     pub(super) is_disk_low: bool,
+    /// The free space that the growth of the WAL must leave, or 0 for no limit.
+    pub(super) floor_bytes: u64,
+    quiet_until_ms: u64,
     window_start_ms: u64,
     /// Number of bytes written since `window_start_ms`.
     pub(super) window_bytes: u64,
@@ -27,14 +30,39 @@ impl WriteLoad {
     }
 
     pub(super) fn update(&mut self, config: &WalConfig, now_ms: u64, has_waiter: bool) {
-        self.is_busy |= has_waiter || self.window_bytes >= config.busy_bytes;
+        self.is_busy |=
+            now_ms >= self.quiet_until_ms && (has_waiter || self.window_bytes >= config.busy_bytes);
         if now_ms >= self.window_start_ms + WINDOW_MS {
             (self.window_start_ms, self.window_bytes) = (now_ms, 0);
         }
     }
+
+    pub(super) fn stay_quiet_until(&mut self, until_ms: u64) {
+        (self.is_busy, self.quiet_until_ms) = (false, until_ms);
+    }
 }
 
 impl ShardWal {
+    /// Keeps the growth of a WAL with short segments from using the last `bytes` of free space, which deletions and the
+    /// next start need. The WAL continues with short segments instead. Internal.
+    #[doc(hidden)]
+    pub fn set_free_space_floor(&mut self, bytes: u64) {
+        self.write_load.floor_bytes = if self.config.busy_bytes > 0 { bytes } else { 0 };
+    }
+
+    /// Returns the length of the segment after the current one, if a frame needs it before its preparation has begun. The
+    /// floor cannot deny such a segment, so it is short unless the WAL has already grown. It has space beside the frame,
+    /// because recycling would never end if a checkpoint filled a segment.
+    pub(super) fn unprepared_segment_len(&self, required_len: u64) -> u64 {
+        let WalConfig { segment_bytes, first_segment_bytes, .. } = self.config;
+        let has_grown = self.write_load.is_busy && self.open_write.segment_len >= segment_bytes;
+        let len = match self.write_load.floor_bytes == 0 || has_grown {
+            true => segment_bytes,
+            false => (2 * required_len).clamp(first_segment_bytes, segment_bytes),
+        };
+        len.max(required_len)
+    }
+
     /// Sets whether the disk is low on space. If so, the WAL recycles segments early. Unless `busy_bytes` is
     /// 0, it also adds only short segments as long as no write is waiting.
     pub fn set_disk_low(&mut self, is_low: bool) {

@@ -592,3 +592,49 @@ fn a_quiet_wal_stays_small_and_a_busy_one_gets_full_segments() {
     assert_eq!(rig.wal.segments.current().len, full);
     assert!(recover(&rig.disk, &config).unwrap().damage.is_empty());
 }
+
+/// Frames that are exempt from the space check keep coming, and some of them skip the prepared short segments.
+#[test]
+fn growth_stops_at_the_floor_and_the_wal_continues_with_short_segments() {
+    let (short, full, floor) = (16 << 10, 1 << 20, 600 << 10);
+    let config = WalConfig {
+        first_segment_bytes: short,
+        segment_bytes: full,
+        wal_max_bytes: 8 * full,
+        busy_bytes: 4 << 10,
+        reserve_bytes: 256 << 10,
+        ..small_config()
+    };
+    for (seed, spare) in [0, 50 << 10, 200 << 10, 700 << 10].into_iter().enumerate() {
+        let disk = SimDisk::new(seed as u64);
+        let mut rig = Rig::open(&disk, config.clone(), Model::new(), 1).unwrap();
+        rig.wal.set_free_space_floor(floor);
+        rig.wal.set_disk_low(true);
+        disk.set_faults(SimFaults { capacity: Some(floor + spare), ..SimFaults::default() });
+        for number in 0..300 {
+            rig.wal.mark_urgent();
+            rig.append(A, if number % 50 == 49 { 20_000 } else { 1_000 });
+            rig.drain().unwrap();
+            rig.recycle().unwrap();
+            rig.now_ms += 100;
+            let free_bytes = disk.free_space(&config.directory).unwrap();
+            assert!(
+                free_bytes >= floor / 2 && !rig.wal.disk_is_full(),
+                "{spare}, {number}: {free_bytes} free"
+            );
+        }
+        let recovered = recover(&disk, &config).unwrap();
+        assert!(recovered.damage.is_empty());
+        assert_eq!(recovered.groups[&A].entries.last().map(|entry| entry.index), Some(rig.last_index(A)));
+
+        disk.set_faults(SimFaults::default());
+        rig.wal.set_disk_low(false);
+        for _ in 0..600 {
+            rig.append(A, 5_000);
+            rig.drain().unwrap();
+            rig.recycle().unwrap();
+            rig.now_ms += 100;
+        }
+        assert_eq!(rig.wal.segments.current().len, full, "the WAL grows again");
+    }
+}
