@@ -133,7 +133,9 @@ fn allocate(file: &std::fs::File, offset: u64, bytes: u64) -> std::io::Result<()
     if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
-fn free_kib(path: &Path) -> u64 {
+/// Returns the free space of the file system that holds `path`.
+#[must_use]
+pub fn free_kib(path: &Path) -> u64 {
     let output = Command::new("df").args(["--output=avail", "-k"]).arg(path).output().expect("df starts");
     let text = String::from_utf8_lossy(&output.stdout);
     text.lines()

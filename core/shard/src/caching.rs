@@ -78,6 +78,7 @@ impl Shard {
         let context = &mut self.context;
         if context.now.mono_ms < self.caching.create_after_ms
             || context.disk_space.is_low()
+            || context.usable_space_bytes() < context.wal.cache_file_bytes()
             || !context.is_serving()
         {
             return;

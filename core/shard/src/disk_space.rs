@@ -5,7 +5,7 @@
 //! |---|---|
 //! | more than the reserve | accepts records; the space above the reserve is divided equally among the shards |
 //! | less than the reserve | rejects produce requests and reports `DiskLow` to the other nodes, but still replicates from leaders |
-//! | less than a quarter of the reserve | as a follower, accepts only entries that are not batches |
+//! | less than a quarter of the reserve | as a follower, accepts only entries that are not batches; coordinators append nothing |
 //!
 //! A leader rejects produce requests for a partition if it cannot reach a quorum without a follower that is
 //! low on space. The leader's uncommitted bytes are limited to a fraction of the reserve. They therefore fit
@@ -48,6 +48,8 @@ pub(super) struct DiskSpace {
     /// The unwritten and the accepted bytes at the start of the running measurement.
     measurement_baseline: Option<(u64, u64)>,
     measured_at_ms: Option<u64>,
+    /// Whether free space was near the reserve at startup, and has not been measured since.
+    is_suspect: bool,
     is_low: bool,
     /// Other nodes that are low on space, and the time of their last report.
     low_nodes: BTreeMap<NodeId, u64>,
@@ -81,14 +83,15 @@ impl Shard {
     /// shards would do so at once. Call this before the first step. Internal.
     #[doc(hidden)]
     pub fn set_initial_free_space(&mut self, free_bytes: u64) {
-        self.context.wal.set_disk_low(free_bytes < self.context.limits.disk_reserve_bytes.saturating_mul(2));
+        let is_near_reserve = free_bytes < self.context.limits.disk_reserve_bytes.saturating_mul(2);
+        self.context.disk_space.is_suspect = is_near_reserve;
+        self.context.wal.set_disk_low(is_near_reserve);
     }
 
-    /// Keeps the WAL's growth out of the last quarter of the reserve, like the records of followers. Call this before the
-    /// first step, if the WAL is on the disk of the data directory. Internal.
+    /// Keeps the growth of the WAL from using the last `bytes` of its disk. Call this before the first step. Internal.
     #[doc(hidden)]
-    pub fn protect_reserve_from_wal(&mut self) {
-        self.context.wal.set_free_space_floor(self.context.limits.disk_reserve_bytes / 4);
+    pub fn set_wal_floor(&mut self, bytes: u64) {
+        self.context.wal.set_free_space_floor(bytes);
     }
 }
 
@@ -134,6 +137,11 @@ impl ShardContext {
     /// Bytes of batches that this shard may accept from leaders.
     pub(super) fn follower_space_bytes(&self) -> u64 {
         self.space_above(self.limits.disk_reserve_bytes / 4)
+    }
+
+    /// Whether a coordinator or WAL recycling may write `bytes` bytes. Both may want to rewrite much right after a start.
+    pub(super) fn has_space_for_own_writes(&self, bytes: u64) -> bool {
+        !self.disk_space.is_suspect && bytes <= self.follower_space_bytes()
     }
 
     /// Whether a produced batch may be proposed now. Otherwise it waits for writes and commits to finish.
@@ -236,7 +244,7 @@ impl ShardContext {
         let has_changed = std::mem::replace(&mut self.disk_space.is_low, is_low) != is_low;
         self.disk_space.accepted_bytes -= accepted_before;
         (self.disk_space.free_bytes, self.disk_space.unwritten_bytes) = (free_bytes, unwritten_bytes);
-        self.disk_space.measured_at_ms = Some(self.now.mono_ms);
+        (self.disk_space.measured_at_ms, self.disk_space.is_suspect) = (Some(self.now.mono_ms), false);
         self.wal.set_disk_low(is_low);
         match (self.id.0, has_changed, is_low) {
             (0, true, true) => tracing::warn!(

@@ -5,6 +5,7 @@
 //! together, counted at their usual four segments each, unless the segments are already at their minimum
 //! size.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use chronik_wal::shard_wal::WalConfig;
@@ -53,6 +54,22 @@ pub(super) fn default_reserve(disk_bytes: u64, shards: u16) -> u64 {
         u64::MAX => 0,
         _ => (RESERVE_SHARD_BYTES * u64::from(shards.max(RESERVE_SHARDS_MIN))).min(disk_bytes / 8),
     }
+}
+
+/// Returns the free space that growing WALs leave on their disk: as much as the records of followers leave. A separate WAL disk
+/// may be much smaller than the disk for which the reserve was chosen.
+pub(super) fn wal_floor(reserve_bytes: u64, wal_disk_bytes: u64) -> u64 {
+    (reserve_bytes / 4).min(wal_disk_bytes / 16)
+}
+
+/// Returns the free space that partition files leave. It is below the other limits, so that accepted records still fit.
+pub(super) fn partition_floor(reserve_bytes: u64) -> u64 {
+    reserve_bytes / 8
+}
+
+/// Returns whether two paths are known to be on different file systems.
+pub(super) fn are_on_separate_disks(one: &Path, other: &Path) -> bool {
+    matches!([one, other].map(Path::metadata), [Ok(one), Ok(other)] if one.dev() != other.dev())
 }
 
 /// Reduces the WAL segment size on a small disk. With few shards, full-size segments are prepared at startup,

@@ -165,9 +165,10 @@ impl ShardTask {
             start.open_with_formation_delay(&*disk, delay_ms).map_err(error_to_string)?,
         ));
         shard.borrow_mut().set_initial_free_space(super::disk_budget::free_bytes(&params.data_dir));
-        if params.wal.directory.starts_with(&params.data_dir) {
-            shard.borrow_mut().protect_reserve_from_wal();
-        }
+        let wal_disk_bytes = super::disk_budget::file_system_bytes(&params.wal.directory);
+        shard
+            .borrow_mut()
+            .set_wal_floor(super::disk_budget::wal_floor(params.limits.disk_reserve_bytes, wal_disk_bytes));
         if params.shard.0 == 0 {
             let repaired = super::repaired::list(&*disk, &params.data_dir).map_err(error_to_string)?;
             shard.borrow_mut().announce_repairs(repaired);

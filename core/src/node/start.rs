@@ -14,6 +14,7 @@ use chronik_core_registry::Registry;
 use chronik_core_web::Console;
 use chronik_core_web::http::Server;
 use chronik_net::acceptor::{self, BindError, BoundListener, ListenerConfig, ReservedPort};
+use chronik_net::codec::CLUSTER_METADATA;
 use chronik_net::peer::ClusterId;
 use chronik_net::peer::security::{LinkMode, LinkSecurity};
 use chronik_net::rt::clock;
@@ -22,7 +23,7 @@ use chronik_net::rt::preflight::{self, PreflightError};
 use chronik_net_client::local_admin::AdminAdvertisements;
 use chronik_security::tls::is_for_host;
 use chronik_text::file::{self, Latin1};
-use chronik_wal::disk::{Disk, OsDisk, PinnedPath, create_dirs_durably};
+use chronik_wal::disk::{Disk, FlooredDisk, OsDisk, PinnedPath, create_dirs_durably};
 use chronik_wal::identity::{
     Identity, IdentityError, identity_path, new_directory_id, reject_kafka_directory,
 };
@@ -269,15 +270,18 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     let read_cache = files.read_cache().clone();
     memory.fit_read_cache(&read_cache);
     let scheduler = Arc::new(IoScheduler::new(shards));
-    let inner = Arc::new(DescriptorRetryDisk::new(files.clone()));
-    let disk: Arc<dyn Disk> =
-        Arc::new(ScheduledDisk::new(inner, scheduler.clone(), wal_root, &config.data_dir));
     let initial_users = read_initial_users(&config.security)?;
     let setup = DataSetup {
         first_users: initial_users,
         recency: freshness,
-        ..data_setup(config, &identity, files, &memory)
+        ..data_setup(config, &identity, files.clone(), &memory)
     };
+    let floor_bytes = disk_budget::partition_floor(setup.limits.disk_reserve_bytes);
+    let inner = Arc::new(DescriptorRetryDisk::new(files));
+    // Topics are deleted through the metadata log.
+    let inner = Arc::new(FlooredDisk::new(inner, &config.data_dir, CLUSTER_METADATA, floor_bytes));
+    let disk: Arc<dyn Disk> =
+        Arc::new(ScheduledDisk::new(inner, scheduler.clone(), wal_root, &config.data_dir));
     let identity = data::reshard_if_needed(&*disk, &setup, identity)?;
     let mut registration = own_registration(config, &identity, &listeners, raft.as_ref());
     // ORDER: pin after resharding, which replaces `wal`, and before the recovery reads anything. A missing directory is
@@ -465,7 +469,8 @@ fn wal_config(
     let mut wal = WalConfig::new(&config.data_dir, identity.wal(ShardId(0)));
     let wal_root = identity.wal_root(&config.data_dir);
     // A restart must not spend the reserve on full-size segments. A separate WAL disk has none.
-    let reserve_bytes = if identity.wal_dir.is_some() { 0 } else { disk_reserve_bytes };
+    let is_separate = disk_budget::are_on_separate_disks(wal_root, &config.data_dir);
+    let reserve_bytes = if is_separate { 0 } else { disk_reserve_bytes };
     let free_bytes = identity.cluster_id.as_ref().map_or(u64::MAX, |_| disk_budget::free_bytes(wal_root));
     let usable_bytes = free_bytes.saturating_sub(reserve_bytes);
     disk_budget::fit_wal(&mut wal, disk_budget::file_system_bytes(wal_root), usable_bytes, shards);

@@ -12,6 +12,7 @@ mod exactly_once;
 mod field_report_002;
 mod field_report_003;
 mod field_report_004;
+mod full_reserve;
 mod load;
 mod namespaces;
 mod secured_cluster;

@@ -20,6 +20,7 @@ mod aligned;
 pub(crate) mod destroy;
 mod direct;
 mod file_id;
+pub(crate) mod floor;
 mod guarded_mapping;
 mod origins;
 pub mod os;
@@ -34,6 +35,8 @@ mod yielding;
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
 pub(crate) use file_id::file_replaced_error;
 pub use file_id::{FileId, check_still_linked};
+#[doc(hidden)]
+pub use floor::FlooredDisk;
 pub use origins::backing_file_of;
 pub use os::OsDisk;
 pub(crate) use pinned::PinnedDirectory;

@@ -16,6 +16,9 @@ pub const PAYLOAD_MAX: usize = 104 << 20;
 /// Name of the subdirectory of the data directory that holds the partition directories.
 pub const PARTITIONS: &str = "data";
 
+/// The default of [`WalConfig::busy_bytes`].
+pub(super) const BUSY_BYTES: u64 = 256 << 10;
+
 /// The configuration of a shard's WAL.
 #[derive(Clone, Debug)]
 pub struct WalConfig {
@@ -81,7 +84,7 @@ impl WalConfig {
             identity,
             segment_bytes: 64 << 20,
             first_segment_bytes: 4 << 20,
-            busy_bytes: 256 << 10,
+            busy_bytes: BUSY_BYTES,
             piece_bytes: 1 << 20,
             wal_max_bytes: 1 << 30,
             turn_bytes_max: 4 << 20,

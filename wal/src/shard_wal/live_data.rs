@@ -36,6 +36,10 @@ pub(crate) struct LiveDataTracker {
 }
 
 impl LiveDataTracker {
+    pub(crate) fn group_count(&self) -> usize {
+        self.groups.len()
+    }
+
     /// Returns the live data of a segment, or `None` if nothing was ever recorded for it.
     pub(crate) fn segment_data(&self, segment: WalSeq) -> Option<&SegmentLiveData> {
         self.segments.get(&segment)

@@ -11,11 +11,11 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::segments::{FreeSlot, Segment};
 use super::{WalConfig, slot_path};
 use crate::disk::destroy::{self, Reason};
+use crate::disk::floor::SpaceClaim;
 use crate::disk::{AlignedBuffer, Disk, OpenMode, RetryOnEmfile};
 use crate::frame::{BLOCK, SegmentHeader, SegmentInfo};
 use crate::types::WalSeq;
@@ -23,27 +23,6 @@ use crate::types::WalSeq;
 /// Zeros are written from whole huge pages, so that the disk receives a piece as one memory range instead of
 /// hundreds.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
-
-/// The error of a job whose segment would take the free space below the floor. The job has changed nothing.
-#[derive(Debug, thiserror::Error)]
-#[error("the disk has too little free space for a longer WAL segment")]
-struct GrowthDenied;
-
-pub(super) fn is_growth_denied(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<GrowthDenied>())
-}
-
-/// Disk space that a job is about to allocate. All shards grow at the same time when a load starts, so each must count
-/// the claims of the others.
-struct SpaceClaim(u64);
-
-static CLAIMED_BYTES: AtomicU64 = AtomicU64::new(0);
-
-impl Drop for SpaceClaim {
-    fn drop(&mut self) {
-        CLAIMED_BYTES.fetch_sub(self.0, Ordering::SeqCst);
-    }
-}
 
 /// A segment that is being prepared.
 #[derive(Debug)]
@@ -165,23 +144,6 @@ impl WalJob {
         )
     }
 
-    /// Claims the space that the first piece allocates, if the segment has a floor.
-    fn claim_space(&self, disk: &dyn Disk) -> io::Result<Option<SpaceClaim>> {
-        if self.floor_bytes == 0 || !self.is_first_chunk {
-            return Ok(None);
-        }
-        let claim = SpaceClaim(self.len - self.zero_range.0);
-        // ORDER: read the claims first. One that ends meanwhile is then counted twice, and never not at all.
-        let claimed_bytes = CLAIMED_BYTES.fetch_add(claim.0, Ordering::SeqCst) + claim.0;
-        match disk.free_space(&self.directory) {
-            Ok(free_bytes) if free_bytes < self.floor_bytes + claimed_bytes => {
-                Err(io::Error::new(io::ErrorKind::StorageFull, GrowthDenied))
-            }
-            // The allocation decides if the free space is unknown.
-            _ => Ok(Some(claim)),
-        }
-    }
-
     /// Runs the job, blocking.
     ///
     /// # Errors
@@ -189,7 +151,9 @@ impl WalJob {
     /// in every case.
     pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
         let disk = &RetryOnEmfile(disk);
-        let claim = self.claim_space(disk)?;
+        let claim = (self.floor_bytes > 0 && self.is_first_chunk)
+            .then(|| SpaceClaim::new(disk, &self.directory, self.len - self.zero_range.0, self.floor_bytes))
+            .transpose()?;
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let (from, to) = self.zero_range;
         if from < to {

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
-use super::preparation::{SegmentPreparation, WalJob, is_growth_denied};
+use super::preparation::{SegmentPreparation, WalJob};
 use super::{ShardWal, WalConfig, WalError, slot_path};
+use crate::disk::floor::is_below_floor;
 use crate::frame::{BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER_BYTES, padded_write_len};
 use crate::types::WalSeq;
 
@@ -314,7 +315,9 @@ impl ShardWal {
         let retired = std::mem::take(&mut self.segments.retired);
         let mut in_progress = SegmentPreparation::new(segment, free, retired, self.free_bytes_ahead());
         in_progress.has_waiter = has_waiter;
-        let is_growth = len > self.config.first_segment_bytes.max(free.filled_len.unwrap_or(0));
+        // The one short segment that a quiet WAL needs in order to continue is never denied.
+        let is_needed = len <= self.short_segment_len() && newest.sequence <= self.open_write.sequence;
+        let is_growth = !is_needed && len > free.filled_len.unwrap_or(0);
         if is_growth && !has_waiter && sequence > self.open_write.sequence {
             in_progress.floor_bytes = self.write_load.floor_bytes;
         }
@@ -387,13 +390,13 @@ impl ShardWal {
         if self.segments.prepared_count_after(open_write.sequence).is_none() {
             return true;
         }
-        let WalConfig { segment_bytes, first_segment_bytes, reserve_bytes, .. } = self.config;
+        let WalConfig { segment_bytes, reserve_bytes, .. } = self.config;
         let beyond = self.segments.prepared.iter().filter(|segment| segment.sequence > open_write.sequence);
         let prepared_bytes = beyond.map(|segment| segment.len.min(segment_bytes)).sum::<u64>();
         if !self.write_load.is_busy {
             // The files of released segments can be removed only after a new segment's header is written.
             return prepared_bytes == 0
-                && (remaining_bytes < first_segment_bytes / 2 || self.segments.retired.len() > 1);
+                && (remaining_bytes < self.short_segment_len() / 2 || self.segments.retired.len() > 1);
         }
         // A waiting batch may be too large for the short segments that are prepared.
         let is_too_short =
@@ -448,9 +451,8 @@ impl ShardWal {
                 self.segments.free_slots.push_front(in_progress.free_slot);
                 self.segments.retired.extend(in_progress.retired);
                 let retry_at_ms = now_ms + self.config.retry_ms;
-                if is_growth_denied(&error) {
-                    self.is_urgent.set(false);
-                    self.write_load.stay_quiet_until(retry_at_ms);
+                if is_below_floor(&error) {
+                    self.stay_quiet_until(retry_at_ms);
                 } else {
                     self.segments.retry_at_ms = Some(retry_at_ms);
                 }
@@ -467,7 +469,7 @@ impl ShardWal {
     /// being retried.
     #[must_use]
     pub fn disk_is_full(&self) -> bool {
-        self.is_retrying || self.segments.retry_at_ms.is_some()
+        self.is_retrying || self.segments.retry_at_ms.is_some() || self.write_load.is_request_denied
     }
 
     /// Returns the number of live segments, including the current one, and the total size of all slots in

@@ -5,7 +5,12 @@
 //! releases old segments immediately. It becomes busy when its write rate is high or a write has to wait for
 //! a segment, and stays busy until the process exits or the disk has no space for its growth.
 
+use super::config::BUSY_BYTES;
 use super::{ShardWal, WalConfig};
+use crate::frame::BLOCK;
+
+/// Space in a short segment for each Raft group: its state, its part of a checkpoint, an entry, and a margin.
+const GROUP_BYTES: u64 = 1 << 10;
 
 /// Length of the window over which the write rate is measured.
 const WINDOW_MS: u64 = 1_000;
@@ -18,6 +23,8 @@ pub(super) struct WriteLoad {
     /// The free space that the growth of the WAL must leave, or 0 for no limit.
     pub(super) floor_bytes: u64,
     quiet_until_ms: u64,
+    /// Whether a request was waiting for the segment whose denial has set `quiet_until_ms`, until that time.
+    pub(super) is_request_denied: bool,
     window_start_ms: u64,
     /// Number of bytes written since `window_start_ms`.
     pub(super) window_bytes: u64,
@@ -30,35 +37,58 @@ impl WriteLoad {
     }
 
     pub(super) fn update(&mut self, config: &WalConfig, now_ms: u64, has_waiter: bool) {
+        self.is_request_denied &= now_ms < self.quiet_until_ms;
         self.is_busy |=
             now_ms >= self.quiet_until_ms && (has_waiter || self.window_bytes >= config.busy_bytes);
         if now_ms >= self.window_start_ms + WINDOW_MS {
             (self.window_start_ms, self.window_bytes) = (now_ms, 0);
         }
     }
-
-    pub(super) fn stay_quiet_until(&mut self, until_ms: u64) {
-        (self.is_busy, self.quiet_until_ms) = (false, until_ms);
-    }
 }
 
 impl ShardWal {
-    /// Keeps the growth of a WAL with short segments from using the last `bytes` of free space, which deletions and the
-    /// next start need. The WAL continues with short segments instead. Internal.
+    /// Keeps the growth of the WAL from using the last `bytes` of free space, which deletions and the next start need. The WAL
+    /// continues with short segments instead. Internal.
     #[doc(hidden)]
     pub fn set_free_space_floor(&mut self, bytes: u64) {
-        self.write_load.floor_bytes = if self.config.busy_bytes > 0 { bytes } else { 0 };
+        self.write_load.floor_bytes = bytes;
     }
 
-    /// Returns the length of the segment after the current one, if a frame needs it before its preparation has begun. The
-    /// floor cannot deny such a segment, so it is short unless the WAL has already grown. It has space beside the frame,
-    /// because recycling would never end if a checkpoint filled a segment.
+    /// Returns the size of the write cache's file. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cache_file_bytes(&self) -> u64 {
+        self.config.cache_bytes as u64
+    }
+
+    /// Handles a segment that the floor has denied.
+    pub(super) fn stay_quiet_until(&mut self, until_ms: u64) {
+        if self.config.busy_bytes == 0 {
+            // A WAL that has started with full-size segments must now be able to use short ones too.
+            let short_len =
+                (self.write_load.floor_bytes / 16).next_multiple_of(BLOCK as u64).max(4 * BLOCK as u64);
+            self.config.first_segment_bytes = self.config.first_segment_bytes.min(short_len);
+            self.config.busy_bytes = BUSY_BYTES;
+        }
+        self.write_load.is_request_denied = self.is_urgent.replace(false);
+        (self.write_load.is_busy, self.write_load.quiet_until_ms) = (false, until_ms);
+    }
+
+    /// Returns the length of a short segment. With a floor it may be very short, and must still hold what recycling rewrites
+    /// for all Raft groups. Otherwise each release would fill the next segment.
+    pub(super) fn short_segment_len(&self) -> u64 {
+        let groups = if self.write_load.floor_bytes > 0 { self.live_data.group_count() as u64 } else { 0 };
+        let len = (groups * GROUP_BYTES).next_multiple_of(BLOCK as u64);
+        len.clamp(self.config.first_segment_bytes, self.config.segment_bytes)
+    }
+
+    /// Returns the length of the segment after the current one, if a frame needs it before its preparation has begun. A floor
+    /// cannot deny such a segment, so it is short then. It has space beside the frame, because recycling would never end if a
+    /// checkpoint filled a segment.
     pub(super) fn unprepared_segment_len(&self, required_len: u64) -> u64 {
-        let WalConfig { segment_bytes, first_segment_bytes, .. } = self.config;
-        let has_grown = self.write_load.is_busy && self.open_write.segment_len >= segment_bytes;
-        let len = match self.write_load.floor_bytes == 0 || has_grown {
-            true => segment_bytes,
-            false => (2 * required_len).clamp(first_segment_bytes, segment_bytes),
+        let len = match self.write_load.floor_bytes {
+            0 => self.config.segment_bytes,
+            _ => (2 * required_len).clamp(self.short_segment_len(), self.config.segment_bytes),
         };
         len.max(required_len)
     }
@@ -77,19 +107,22 @@ impl ShardWal {
 
     /// Returns the number of bytes that Produce requests leave free in the prepared segments.
     pub(super) fn reserve_bytes(&self) -> u64 {
-        let is_short = self.config.busy_bytes > 0 && self.open_write.segment_len < self.config.segment_bytes;
+        // A WAL whose growth was denied gets only a short segment after a full-size one, and only late.
+        let was_denied = !self.write_load.is_busy && self.write_load.quiet_until_ms > 0;
+        let is_short = self.config.busy_bytes > 0
+            && (self.open_write.segment_len < self.config.segment_bytes || was_denied);
         let reserve_bytes_max = if is_short { self.config.first_segment_bytes / 4 } else { u64::MAX };
         self.config.reserve_bytes.min(reserve_bytes_max)
     }
 
     /// Returns the length of a segment that is prepared in advance, following a segment of `previous_len`.
     pub(super) fn next_segment_len(&self, previous_len: u64, is_new_slot: bool) -> u64 {
-        let WalConfig { segment_bytes, first_segment_bytes, busy_bytes, .. } = self.config;
+        let WalConfig { segment_bytes, busy_bytes, .. } = self.config;
         let may_stay_short =
             !self.write_load.is_busy || (self.write_load.is_disk_low && !self.is_urgent.get());
         match (is_new_slot, busy_bytes) {
             (_, 0) | (false, _) => segment_bytes,
-            _ if may_stay_short => first_segment_bytes,
+            _ if may_stay_short => self.short_segment_len(),
             // Double the segment length each time. When the load starts, the zeros for the next segment then
             // take at most twice as much disk bandwidth as the load itself.
             _ => segment_bytes.min(previous_len * 2),

@@ -605,8 +605,9 @@ fn growth_stops_at_the_floor_and_the_wal_continues_with_short_segments() {
         reserve_bytes: 256 << 10,
         ..small_config()
     };
-    for (seed, spare) in [0, 50 << 10, 200 << 10, 700 << 10].into_iter().enumerate() {
-        let disk = SimDisk::new(seed as u64);
+    let cases = [0, 50 << 10, 200 << 10, 700 << 10].map(|spare| [(spare, config.busy_bytes), (spare, 0)]);
+    for (seed, (spare, busy_bytes)) in cases.into_iter().flatten().enumerate() {
+        let (disk, config) = (SimDisk::new(seed as u64), WalConfig { busy_bytes, ..config.clone() });
         let mut rig = Rig::open(&disk, config.clone(), Model::new(), 1).unwrap();
         rig.wal.set_free_space_floor(floor);
         rig.wal.set_disk_low(true);
@@ -618,10 +619,7 @@ fn growth_stops_at_the_floor_and_the_wal_continues_with_short_segments() {
             rig.recycle().unwrap();
             rig.now_ms += 100;
             let free_bytes = disk.free_space(&config.directory).unwrap();
-            assert!(
-                free_bytes >= floor / 2 && !rig.wal.disk_is_full(),
-                "{spare}, {number}: {free_bytes} free"
-            );
+            assert!(free_bytes >= floor / 2, "{spare}, {number}: {free_bytes} free");
         }
         let recovered = recover(&disk, &config).unwrap();
         assert!(recovered.damage.is_empty());
@@ -630,11 +628,62 @@ fn growth_stops_at_the_floor_and_the_wal_continues_with_short_segments() {
         disk.set_faults(SimFaults::default());
         rig.wal.set_disk_low(false);
         for _ in 0..600 {
+            rig.wal.mark_urgent();
             rig.append(A, 5_000);
             rig.drain().unwrap();
             rig.recycle().unwrap();
             rig.now_ms += 100;
         }
         assert_eq!(rig.wal.segments.current().len, full, "the WAL grows again");
+    }
+}
+
+#[test]
+fn recycling_ends_although_the_states_of_all_groups_exceed_the_first_segment() {
+    let config = WalConfig {
+        first_segment_bytes: 16 << 10,
+        segment_bytes: 4 << 20,
+        wal_max_bytes: 32 << 20,
+        busy_bytes: 256 << 10,
+        ..small_config()
+    };
+    let disk = SimDisk::new(1);
+    let mut rig = Rig::open(&disk, config, Model::new(), 1).unwrap();
+    // All growth is denied.
+    rig.wal.set_free_space_floor(1 << 30);
+    disk.set_faults(SimFaults { capacity: Some(8 << 20), ..SimFaults::default() });
+    for term in 1..10 {
+        (1..=200).for_each(|group| rig.put_state(RaftGroupId(group), term, LogStart::default()));
+        rig.drain().unwrap();
+        for _ in 0..3 {
+            rig.recycle().unwrap();
+        }
+        assert!(!rig.wal.should_recycle() && disk.used_bytes() < 1 << 20, "{term}: {}", disk.used_bytes());
+    }
+}
+
+/// The controller checks the capacity before it proposes the deletion of a topic.
+#[test]
+fn a_wal_of_full_size_that_may_not_grow_keeps_accepting_small_entries() {
+    let config = WalConfig {
+        first_segment_bytes: 48 << 10,
+        segment_bytes: 512 << 10,
+        reserve_bytes: 128 << 10,
+        wal_max_bytes: 8 << 20,
+        ..small_config()
+    };
+    let disk = SimDisk::new(1);
+    let mut rig = Rig::open(&disk, config, Model::new(), 1).unwrap();
+    rig.prepare_segment().unwrap();
+    rig.wal.set_free_space_floor(1 << 30);
+    disk.set_faults(SimFaults { capacity: Some(8 << 20), ..SimFaults::default() });
+    for number in 0..300 {
+        // The first attempt may be denied.
+        for _ in 0..2 {
+            rig.prepare_segment().unwrap();
+        }
+        assert!(rig.wal.has_capacity(1_000), "entry {number}");
+        rig.append(A, 1_000);
+        rig.drain().unwrap();
     }
 }

@@ -174,6 +174,7 @@ impl<C: Coordinator> Coordinators<C> {
             }
             context.wait_until_applied(group, Waiter { index, term, who: waiting_request });
             context.memory.proposed_bytes += size;
+            context.disk_space.record_accepted(size);
             batches += 1;
             if let Some(host) = self.hosts.get_mut(&group) {
                 host.appended_bytes += size;
@@ -261,8 +262,9 @@ impl<C: Coordinator> Coordinators<C> {
 /// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they do not fit in a standard
 /// segment.
 fn has_capacity(context: &mut ShardContext, bytes: u64) -> bool {
-    context.has_capacity(bytes)
-        || (context.wal.request_space_for(bytes as usize) && context.has_capacity(bytes))
+    context.has_space_for_own_writes(bytes)
+        && (context.has_capacity(bytes)
+            || (context.wal.request_space_for(bytes as usize) && context.has_capacity(bytes)))
 }
 
 fn record_bytes(record: &Record) -> usize {

@@ -137,7 +137,14 @@ impl Storage {
                 continue;
             }
             let entries: Vec<LogEntry> = tail.entries(low, high, REWRITE_BYTES_MAX).cloned().collect();
-            context.wal.rewrite_entries(group, commit, &entries);
+            // On a full disk, each start would otherwise add another copy of the entries that no partition file can take.
+            let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
+            if bytes <= COPY_BYTES_MAX || context.wal.is_nearly_full() {
+                context.wal.rewrite_entries(group, commit, &entries);
+            } else if context.has_space_for_own_writes(bytes) {
+                context.disk_space.record_accepted(bytes);
+                context.wal.rewrite_entries(group, commit, &entries);
+            }
         }
     }
 

@@ -1,0 +1,179 @@
+//! Nothing that clients or the node do uses up the disk reserve, so a full node can always restart and delete a topic.
+
+use std::process::Command;
+use std::time::Duration;
+
+use chronik_net::codec::{ApiKey, ErrorCode};
+use chronik_tests::broker::{Broker, Options, server_binary};
+use chronik_tests::http::metric;
+use chronik_tests::lock;
+use chronik_tests::loopdisk::{LoopDisk, free_kib};
+use chronik_tests::process::eventually;
+use chronik_tests::program::run;
+use chronik_tests::records::batch;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{
+    FindCoordinatorRequest, FindCoordinatorResponse, OffsetCommitRequest, OffsetCommitResponse, TopicName,
+};
+use kafka_protocol::protocol::StrBytes;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn command(broker: &Broker, arguments: &str) {
+    let mut command = Command::new(server_binary());
+    run(arguments, command.args(arguments.split(' ')).args(["--bootstrap", &broker.address()]));
+}
+
+/// Most shards are idle, so their WALs have no spare segment. The reserve is about one short segment per shard.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn a_node_with_many_shards_keeps_restarting_on_a_disk_that_producers_filled() {
+    let _machine = lock::machine_exclusive();
+    // The disk must hold the WALs of sixteen busy shards at the end.
+    let Some(disk) = LoopDisk::mount(1_200) else { return };
+    let options = Options::default().shards(16).argument("--disk-reserve=72MiB");
+    let mut broker = Broker::start_with("full-restarts", options.data_dir(&disk.path().join("d")));
+    command(&broker, "topic create kept --partitions 16");
+    command(&broker, "topic create full --partitions 1");
+    let (mut connection, small, large) = (broker.connect(), batch(&[vec![7]]), batch(&[vec![7; 512 << 10]]));
+    for partition in 0..16 {
+        assert_eq!(connection.produce("kept", partition, small.clone()).unwrap().error, ErrorCode::None);
+    }
+    eventually("the disk is full", TIMEOUT, || {
+        (0..50).any(|_| {
+            connection.produce("full", 0, large.clone()).unwrap().error == ErrorCode::KafkaStorageError
+        })
+    });
+    for restart in 0..8 {
+        match restart % 4 {
+            0 | 1 => broker.stop_cleanly(),
+            _ => broker.kill(),
+        }
+        broker.restart();
+    }
+    command(&broker, "topic delete full");
+    // These batches are larger than the segments with which the shards have started.
+    let mut connection = broker.connect();
+    for partition in 0..16 {
+        eventually("the partition accepts records again", TIMEOUT, || {
+            connection.produce("kept", partition, large.clone()).unwrap().error == ErrorCode::None
+        });
+    }
+    broker.kill();
+    broker.restart();
+    assert_eq!(metric(&broker.admin_address(), "chronik_partition_log_end_offset{topic=\"kept\""), 32.0);
+}
+
+/// A node whose disk has little space above the reserve, and whose topic `wide` is still empty.
+struct NearlyFull {
+    broker: Broker,
+    disk: LoopDisk,
+    filler: std::path::PathBuf,
+    partitions: i32,
+    reserve_mib: u64,
+}
+
+impl NearlyFull {
+    fn start(disk: LoopDisk, options: Options, partitions: i32, [reserve_mib, spare_mib]: [u64; 2]) -> Self {
+        let options = options.argument(&format!("--disk-reserve={reserve_mib}MiB"));
+        let broker = Broker::start_with("full-reserve", options.data_dir(&disk.path().join("d")));
+        command(&broker, &format!("topic create wide --partitions {partitions}"));
+        let filler = disk.fill((reserve_mib + spare_mib) << 10);
+        Self { broker, disk, filler, partitions, reserve_mib }
+    }
+
+    /// Makes all shards busy at once. Returns the number of acknowledged records.
+    fn produce_until_rejected(&self) -> usize {
+        let (mut connection, value, mut acknowledged) =
+            (self.broker.connect(), batch(&[vec![7; 16 << 10]]), 0);
+        eventually("the disk is full", TIMEOUT, || {
+            let mut errors = Vec::new();
+            for first in (0..self.partitions).step_by(256) {
+                let send = |partition| connection.send_produce("wide", partition, value.clone()).unwrap();
+                let sent = Vec::from_iter((first..self.partitions).take(256).map(send));
+                errors.extend(sent.iter().map(|header| connection.produce_response(header).unwrap().error));
+            }
+            acknowledged += errors.iter().filter(|error| **error == ErrorCode::None).count();
+            errors.contains(&ErrorCode::KafkaStorageError)
+        });
+        acknowledged
+    }
+
+    fn check_restarts_and_deletion(mut self, acknowledged: usize) {
+        for restart in 0..6 {
+            // A WAL that never stops recycling would use up the space in this time.
+            std::thread::sleep(Duration::from_secs(1));
+            let free_kib = free_kib(&self.disk.path());
+            assert!(free_kib >= (self.reserve_mib << 10) / 64, "restart {restart}: {free_kib} KiB are free");
+            if restart % 2 == 0 {
+                self.broker.kill()
+            } else {
+                self.broker.stop_cleanly()
+            }
+            self.broker.restart();
+        }
+        eventually("all acknowledged records are there", TIMEOUT, || {
+            let series = "chronik_partition_log_end_offset{topic=\"wide\"";
+            metric(&self.broker.admin_address(), series) >= acknowledged as f64
+        });
+        command(&self.broker, "topic delete wide");
+        std::fs::remove_file(&self.filler).expect("the filler can be deleted");
+        command(&self.broker, "topic create next --partitions 1");
+        eventually("the node accepts records again", TIMEOUT, || {
+            self.broker.connect().produce("next", 0, batch(&[vec![7; 512 << 10]])).unwrap().error
+                == ErrorCode::None
+        });
+    }
+}
+
+/// Four shards start with full-size segments, and sixteen with short ones.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn growing_wals_leave_space() {
+    let _machine = lock::machine_exclusive();
+    for (shards, disk_mib, has_wal_dir, partitions, space_mib) in [
+        (4, 9_000, false, 400, [256, 30]),
+        (16, 1_500, true, 1_000, [180, 140]),
+        (16, 3_000, false, 3_000, [64, 60]),
+    ] {
+        let Some(disk) = LoopDisk::mount(disk_mib) else { return };
+        let wal_dir = has_wal_dir.then(|| format!("--wal-dir={}", disk.path().join("w").display()));
+        let options =
+            wal_dir.iter().fold(Options::default().shards(shards), |options, flag| options.argument(flag));
+        let node = NearlyFull::start(disk, options, partitions, space_mib);
+        let acknowledged = node.produce_until_rejected();
+        node.check_restarts_and_deletion(acknowledged);
+    }
+}
+
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn offset_commits_leave_space() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(900) else { return };
+    let node = NearlyFull::start(disk, Options::default().shards(4), 100, [64, 4]);
+    let offset = |index| {
+        let metadata = Some(StrBytes::from_string("m".repeat(4_000)));
+        OffsetCommitRequestPartition::default().with_partition_index(index).with_committed_metadata(metadata)
+    };
+    let topic = OffsetCommitRequestTopic::default().with_name(TopicName("wide".into()));
+    let request = OffsetCommitRequest::default()
+        .with_topics(vec![topic.with_partitions((0..100).map(offset).collect())]);
+    let mut connection = node.broker.connect();
+    eventually("a commit succeeds", TIMEOUT, || {
+        let find = FindCoordinatorRequest::default().with_key("group-0".into());
+        let _: FindCoordinatorResponse = connection.request(ApiKey::FindCoordinator, 2, &find).unwrap();
+        chronik_tests::web::commit_offset(&mut connection, "group-0", "wide", 0)
+    });
+    let is_committed = |number: &u32| {
+        let request =
+            request.clone().with_group_id(StrBytes::from_string(format!("group-{}", number % 40)).into());
+        let response: OffsetCommitResponse = connection.request(ApiKey::OffsetCommit, 7, &request).unwrap();
+        response.topics[0].partitions[0].error_code == 0 || free_kib(&node.disk.path()) > 32 << 10
+    };
+    let commits = (0..2_000).take_while(is_committed).count();
+    assert!((10..2_000).contains(&commits), "{commits} commits");
+    node.check_restarts_and_deletion(0);
+}
