@@ -33,6 +33,9 @@ const MEASURE_EVERY_MS: u64 = 1_000;
 /// to finish.
 const FAST_MEASURE_EVERY_MS: u64 = 20;
 
+/// Time for which leaders stay paused after a large entry has found no space.
+const RESEND_PAUSE_MS: u64 = 200;
+
 /// A node counts as low on space for this long after its last report.
 const REPORT_TTL_MS: u64 = 2_500;
 
@@ -51,6 +54,8 @@ pub(super) struct DiskSpace {
     /// Whether free space was near the reserve at startup, and has not been measured since.
     is_suspect: bool,
     is_low: bool,
+    /// Paused leaders are not resumed before this time, because they would resend an entry that does not fit.
+    pub(super) resume_after_ms: u64,
     /// Other nodes that are low on space, and the time of their last report.
     low_nodes: BTreeMap<NodeId, u64>,
     /// When each other node last connected.
@@ -142,6 +147,17 @@ impl ShardContext {
     /// Whether a coordinator or WAL recycling may write `bytes` bytes. Both may want to rewrite much right after a start.
     pub(super) fn has_space_for_own_writes(&self, bytes: u64) -> bool {
         !self.disk_space.is_suspect && bytes <= self.follower_space_bytes()
+    }
+
+    /// Whether a follower may accept an entry that may exceed this shard's part of the free space. All shards could do so at
+    /// once, so it must first get a WAL segment, which the WAL's floor may deny.
+    pub(super) fn has_space_for_one_entry(&mut self, bytes: usize) -> bool {
+        let has_space =
+            bytes as u64 <= self.follower_space_bytes() || self.wal.request_space_above_floor(bytes);
+        if !has_space {
+            self.disk_space.resume_after_ms = self.now.mono_ms + RESEND_PAUSE_MS;
+        }
+        has_space
     }
 
     /// Whether a produced batch may be proposed now. Otherwise it waits for writes and commits to finish.

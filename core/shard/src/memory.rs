@@ -248,7 +248,7 @@ impl ShardContext {
 
     /// Tells paused leaders to resume sending once enough of the budget is free.
     pub(super) fn resume_leaders(&mut self) {
-        if self.driver.has_backpressure() {
+        if self.driver.has_backpressure() && self.now.mono_ms >= self.disk_space.resume_after_ms {
             let requested_bytes = (self.unpinned_bytes() / RESUME_FRACTION).max(1);
             let capacity = self.follower_capacity(requested_bytes);
             if capacity.takes_one || capacity.bytes >= requested_bytes {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::{Broker, Options, server_binary};
+use chronik_tests::cluster::{self, Cluster, FORMATION_TIMEOUT};
 use chronik_tests::http::metric;
 use chronik_tests::lock;
 use chronik_tests::loopdisk::{LoopDisk, free_kib};
@@ -176,4 +177,35 @@ fn offset_commits_leave_space() {
     let commits = (0..2_000).take_while(is_committed).count();
     assert!((10..2_000).contains(&commits), "{commits} commits");
     node.check_restarts_and_deletion(0);
+}
+
+/// Each batch is larger than a shard's part of the reserve.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn large_batches_leave_space_on_a_follower() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(2_048) else { return };
+    let options = cluster::Options::default().shards(&[16, 2, 2]).without_leader_rebalance();
+    let mut cluster = Cluster::start_with("full-follower", options.data_dir(1, &disk.path().join("d")));
+    cluster.run_command("topic create large --partitions 32 --config max.message.bytes=20000000");
+    cluster.wait_in_sync("large", FORMATION_TIMEOUT);
+    let filler = disk.fill(120 << 10);
+    let value = batch(&[vec![7; 8 << 20]]);
+    for partition in 0..32 {
+        eventually("another node accepts the batch", TIMEOUT, || {
+            let leader = cluster.leader("large", partition);
+            leader != 1
+                && cluster.connect(leader).produce("large", partition, value.clone()).unwrap().error
+                    == ErrorCode::None
+        });
+    }
+    for _ in 0..3 {
+        let free_mib = free_kib(&disk.path()) >> 10;
+        assert!(free_mib >= 10, "{free_mib} MiB are free");
+        cluster.kill(1);
+        cluster.restart(1);
+        std::thread::sleep(Duration::from_secs(3));
+    }
+    std::fs::remove_file(filler).expect("the filler can be deleted");
+    cluster.wait_in_sync("large", TIMEOUT);
 }

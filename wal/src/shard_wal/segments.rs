@@ -318,7 +318,7 @@ impl ShardWal {
         // The one short segment that a quiet WAL needs in order to continue is never denied.
         let is_needed = len <= self.short_segment_len() && newest.sequence <= self.open_write.sequence;
         let is_growth = !is_needed && len > free.filled_len.unwrap_or(0);
-        if is_growth && !has_waiter && sequence > self.open_write.sequence {
+        if is_growth && sequence > self.open_write.sequence {
             in_progress.floor_bytes = self.write_load.floor_bytes;
         }
         self.segments.preparing = Some(in_progress);
@@ -372,12 +372,23 @@ impl ShardWal {
     /// segment.
     pub fn request_space_for(&mut self, bytes: usize) -> bool {
         let required_len = segment_len_for(bytes + FRAME_HEADER_BYTES) + self.config.reserve_bytes;
+        required_len <= self.config.segment_bytes || self.request_segment(required_len)
+    }
+
+    /// Like [`ShardWal::request_space_for`], but also for an entry that fits a regular segment, so that it never needs one
+    /// which the floor cannot deny. Internal.
+    #[doc(hidden)]
+    pub fn request_space_above_floor(&mut self, bytes: usize) -> bool {
+        self.write_load.floor_bytes == 0 || self.request_segment(segment_len_for(bytes + FRAME_HEADER_BYTES))
+    }
+
+    fn request_segment(&mut self, required_len: u64) -> bool {
         let open_write = &self.open_write;
         let used_bytes = open_write.position + padded_write_len(open_write.body_len) as u64;
-        let is_available = used_bytes + required_len <= open_write.segment_len;
-        required_len <= self.config.segment_bytes
-            || is_available
-            || self.segments.request_len(required_len, open_write.sequence)
+        // After a denial, another request would keep the WAL from preparing the short segment that it needs.
+        used_bytes + required_len <= open_write.segment_len
+            || (!self.write_load.is_request_denied
+                && self.segments.request_len(required_len, open_write.sequence))
     }
 
     fn needs_new_segment(&self) -> bool {
@@ -452,7 +463,7 @@ impl ShardWal {
                 self.segments.retired.extend(in_progress.retired);
                 let retry_at_ms = now_ms + self.config.retry_ms;
                 if is_below_floor(&error) {
-                    self.stay_quiet_until(retry_at_ms);
+                    self.stay_quiet_until(retry_at_ms, in_progress.has_waiter);
                 } else {
                     self.segments.retry_at_ms = Some(retry_at_ms);
                 }

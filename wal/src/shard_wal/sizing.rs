@@ -62,7 +62,7 @@ impl ShardWal {
     }
 
     /// Handles a segment that the floor has denied.
-    pub(super) fn stay_quiet_until(&mut self, until_ms: u64) {
+    pub(super) fn stay_quiet_until(&mut self, until_ms: u64, has_waiter: bool) {
         if self.config.busy_bytes == 0 {
             // A WAL that has started with full-size segments must now be able to use short ones too.
             let short_len =
@@ -70,7 +70,7 @@ impl ShardWal {
             self.config.first_segment_bytes = self.config.first_segment_bytes.min(short_len);
             self.config.busy_bytes = BUSY_BYTES;
         }
-        self.write_load.is_request_denied = self.is_urgent.replace(false);
+        self.write_load.is_request_denied = self.is_urgent.replace(false) || has_waiter;
         (self.write_load.is_busy, self.write_load.quiet_until_ms) = (false, until_ms);
     }
 
@@ -88,7 +88,8 @@ impl ShardWal {
     pub(super) fn unprepared_segment_len(&self, required_len: u64) -> u64 {
         let len = match self.write_load.floor_bytes {
             0 => self.config.segment_bytes,
-            _ => (2 * required_len).clamp(self.short_segment_len(), self.config.segment_bytes),
+            _ => (required_len + required_len.min(1 << 20))
+                .clamp(self.short_segment_len(), self.config.segment_bytes),
         };
         len.max(required_len)
     }

@@ -241,8 +241,10 @@ impl Replication {
 
 /// Returns how much of an append may be accepted. Entries that are not batches, such as those that move the
 /// log start, are accepted even if disk space is low.
-fn capacity_for(context: &ShardContext, message: &Message) -> MemoryCapacity {
-    let capacity = context.follower_capacity(message_bytes(message));
+fn capacity_for(context: &mut ShardContext, message: &Message) -> MemoryCapacity {
+    let mut capacity = context.follower_capacity(message_bytes(message));
+    let largest_bytes = message.entries.iter().map(entry_bytes).max().unwrap_or(0);
+    capacity.takes_one = capacity.takes_one && context.has_space_for_one_entry(largest_bytes);
     if !context.disk_space.is_low() {
         return capacity;
     }
