@@ -14,6 +14,10 @@ use super::{BLOCK_BYTES, DirEntry, Disk, DiskFile, FileId, Mapping, OpenMode, Wr
 /// The space of a new partition's directory and its metadata file.
 const DIRECTORY_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
+/// An allocation of at most this size may use half of the floor. Records are deleted only after those before them have been
+/// written, and after the next segment has been created.
+const SMALL_BYTES_MAX: u64 = 64 << 10;
+
 /// The error of an allocation that would take the free space below its floor.
 #[derive(Debug, thiserror::Error)]
 #[error("the remaining free space is reserved for restarts and deletions")]
@@ -111,8 +115,10 @@ impl Disk for FlooredDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        let is_limited = self.0.applies_to(path);
-        let _claim = match is_limited.then(|| self.0.claim(DIRECTORY_BYTES)).transpose() {
+        let Floor { disk, data_dir, floor_bytes, .. } = &*self.0;
+        // New partitions stop first. Thousands of them would leave no space for the accepted records of the others.
+        let claim = || SpaceClaim::new(&**disk, data_dir, DIRECTORY_BYTES, 2 * floor_bytes);
+        let _claim = match self.0.applies_to(path).then(claim).transpose() {
             Err(error) if !self.exists(path)? => return Err(error),
             claim => claim,
         };
@@ -164,6 +170,10 @@ impl FlooredFile {
         let [start, end] = [position, position + len].map(|at| at.next_multiple_of(BLOCK_BYTES as u64));
         match self.floor.claim(end - start) {
             Err(_) if position + len <= self.file.len()? => Ok(None),
+            Err(_) if end - start <= SMALL_BYTES_MAX => {
+                let Floor { disk, data_dir, floor_bytes, .. } = &*self.floor;
+                SpaceClaim::new(&**disk, data_dir, end - start, floor_bytes / 2).map(Some)
+            }
             claim => claim,
         }
     }
@@ -252,34 +262,37 @@ mod tests {
         const FLOOR: u64 = 64 << 20;
         const STEP: u64 = 1 << 20;
         let inner = SimDisk::new(1);
-        inner.set_faults(SimFaults { capacity: Some(FLOOR + 10 * STEP), ..SimFaults::default() });
-        let disk = FlooredDisk::new(Arc::new(inner), Path::new("/d"), "exempt", FLOOR);
+        let disk = FlooredDisk::new(Arc::new(inner.clone()), Path::new("/d"), "exempt", FLOOR);
+        let set_free_bytes = |bytes| {
+            inner.set_faults(SimFaults { capacity: Some(inner.used_bytes() + bytes), ..SimFaults::default() })
+        };
         let open = |directory: &str| {
             disk.create_dir_all(Path::new(directory))?;
             disk.open(&Path::new(directory).join("file"), OpenMode::ReadWrite)
         };
+        let is_denied = |result: io::Result<()>| result.is_err_and(|error| is_below_floor(&error));
+        set_free_bytes(3 * FLOOR);
         let file = open("/d/data/topic-0").unwrap();
-        file.allocate(0, 100).unwrap();
-        let mut len = 100;
-        for step in [STEP, BLOCK_BYTES as u64] {
-            while file.allocate(len, step).is_ok() {
-                len += step;
-            }
-        }
-        let free_bytes = disk.free_space(Path::new("/d")).unwrap();
-        assert!((FLOOR..FLOOR + 5 * STEP).contains(&free_bytes), "{free_bytes} bytes are free");
 
-        // Claims of other tests may have ended since, so the space above the floor is used up by an exempt file.
-        open("/d/data/exempt-0").unwrap().allocate(0, 20 * STEP).unwrap();
-        open("/d/wal/0").unwrap().allocate(0, STEP).unwrap();
-        let errors = [
-            file.allocate(len, STEP),
-            file.allocate_behind_end(len, STEP),
-            open("/d/data/topic-1").map(drop),
-        ];
-        assert!(errors.iter().all(|result| result.as_ref().is_err_and(is_below_floor)));
-        file.allocate(len, 100).expect("the last block has space");
+        set_free_bytes(FLOOR + 40 * STEP);
+        assert!(is_denied(open("/d/data/topic-1").map(drop)));
+        let mut len = 0;
+        while file.allocate(len, STEP).is_ok() {
+            len += STEP;
+        }
+        // The claims of other tests count too.
+        assert!((35 * STEP..=40 * STEP).contains(&len), "{len} bytes were allocated");
+
+        set_free_bytes(FLOOR - STEP);
+        assert!(is_denied(file.allocate(len, STEP)) && is_denied(file.allocate_behind_end(len, STEP)));
+        file.allocate(len, 100).expect("a small write may use half of the floor");
+
+        set_free_bytes(FLOOR / 2 - STEP);
+        assert!(is_denied(file.allocate(len + 100, BLOCK_BYTES as u64)));
+        file.allocate(len + 100, 100).expect("the last block has space");
         file.allocate(0, STEP).expect("the range is allocated");
+        open("/d/data/exempt-0").unwrap().allocate(0, STEP).unwrap();
+        open("/d/wal/0").unwrap().allocate(0, STEP).unwrap();
         open("/d/data/topic-0").expect("the directory exists");
     }
 }
