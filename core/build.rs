@@ -22,8 +22,9 @@ fn checked_out_commit() -> Option<String> {
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
     let files = git(&[&["ls-files", "--"], &SOURCES[..]].concat())?;
     let mut watched: BTreeSet<String> = files.lines().map(str::to_owned).collect();
-    // Cargo names the profile only in the output path.
-    if Path::new(&env::var_os("OUT_DIR")?).ancestors().nth(3)?.ends_with("dist") {
+    // Cargo names the profile only in the output path, as the parent of its directory `build`.
+    let output = env::var_os("OUT_DIR")?;
+    if Path::new(&output).ancestors().find(|path| path.ends_with("build"))?.ends_with("dist/build") {
         // HEAD changes with the branch, its reflog with every commit.
         watched.extend([
             git(&["rev-parse", "--git-path", "HEAD"])?,
