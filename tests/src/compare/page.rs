@@ -19,12 +19,29 @@ fn read() -> Result<String, String> {
     std::fs::read_to_string(path()).map_err(|error| format!("cannot read {}: {error}", path().display()))
 }
 
-/// Checks that the page has a section, so that a long run does not fail at its end.
+/// Checks that the results can be published, so that a long run does not fail at its end.
 ///
 /// # Errors
-/// If it has none of this name.
+/// If the page has no section of this name, or the server is not the build of a commit.
 pub fn check(section: &str) -> Result<(), String> {
-    replace(&read()?, section, "").map(drop)
+    replace(&read()?, section, "")?;
+    server_commit().map(drop)
+}
+
+fn server_commit() -> Result<String, String> {
+    let version = run("chronik-server version", Command::new(server_binary()).arg("version"));
+    commit_in(&version).map(str::to_owned)
+}
+
+/// Returns the commit in the output of `chronik-server version`.
+fn commit_in(version: &str) -> Result<&str, String> {
+    let commit = version.lines().find_map(|line| line.strip_prefix("commit: ")).unwrap_or("missing");
+    match commit.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        true => Ok(commit),
+        false => {
+            Err(format!("--publish needs the build of a commit, but the server's commit is \"{commit}\""))
+        }
+    }
 }
 
 /// Replaces a section with the tables and the chart of a run, and names the run's commit and arguments.
@@ -35,9 +52,7 @@ pub fn publish(section: &str, arguments: &[String], table: &Table) -> Result<(),
     let write = |path: PathBuf, text| {
         std::fs::write(&path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
     };
-    let version = run("chronik-server version", Command::new(server_binary()).arg("version"));
-    let commit = version.split_whitespace().skip_while(|word| !word.contains("commit")).nth(1);
-    let commit = commit.ok_or("chronik-server version names no commit")?;
+    let commit = server_commit()?;
     let mut text = format!(
         "Commit {commit}, `bench/compare {}`\n\n{}",
         arguments.join(" "),
@@ -62,6 +77,16 @@ fn replace(page: &str, section: &str, text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_build_of_a_commit_is_published() {
+        let version = |commit| format!("chronik-server 0.2.0\ncommit: {commit}\nformat levels");
+        assert_eq!(commit_in(&version("af2970e0")), Ok("af2970e0"));
+        for commit in ["not recorded (test build)", "af2970e0 with local changes", "unknown"] {
+            assert!(commit_in(&version(commit)).is_err_and(|error| error.contains(commit)));
+        }
+        assert!(commit_in("chronik-server 0.1.0").is_err());
+    }
 
     #[test]
     fn only_the_named_section_is_replaced() {
