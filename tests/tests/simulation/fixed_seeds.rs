@@ -20,12 +20,16 @@ fn a_handover_for_the_store_is_not_blamed_on_congestion() {
         .unwrap_or_else(|reason| panic!("{reason}"));
 }
 
-/// In this run, a batch arrives just after the firewall is gone, while a partition still pins memory.
+/// In these runs, a batch arrives just after a firewall or an outage of two nodes, while a partition still pins memory.
 #[test]
 fn a_rejection_beside_pinned_memory_is_expected() {
-    run(&RunPlan::with_lasting_fault(173_273_616_878_950, LastingFault::Firewall(26)).with_shared_work())
-        .map(|report| assert!(report.counts.contains_key("rejected beside pinned memory")))
-        .unwrap_or_else(|reason| panic!("{reason}"));
+    for plan in [
+        RunPlan::with_lasting_fault(173_273_616_878_950, LastingFault::Firewall(26)),
+        RunPlan::with_lossy_caching(242_352_427_153_472),
+    ] {
+        let report = run(&plan.with_shared_work()).unwrap_or_else(|reason| panic!("{reason}"));
+        assert!(report.counts.contains_key("rejected beside pinned memory"));
+    }
 }
 
 /// In this run, a follower forgets its silent leader, but cannot start an election yet.

@@ -424,8 +424,9 @@ impl World {
                         )),
                     };
                 }
-                let is_retriable =
-                    [ErrorCode::NotLeaderOrFollower, ErrorCode::NotEnoughReplicas].contains(&code);
+                let is_retriable = [ErrorCode::NotLeaderOrFollower, ErrorCode::NotEnoughReplicas]
+                    .contains(&code)
+                    || code == ErrorCode::KafkaStorageError && self.may_reject_beside_pinned_memory();
                 if is_retriable && self.plan.nodes > 1 && !self.is_past_availability_deadline() {
                     self.count("probe refused");
                     return Ok(());

@@ -341,15 +341,7 @@ impl World {
             }
             // So does a node whose disk hangs, for the partitions that it still leads.
             ErrorCode::KafkaStorageError if self.report.counts.contains_key("hung disk") => Ok(()),
-            // A firewall can take a quorum for long. Batches that do not fit beside that partition's records are then rejected.
-            ErrorCode::KafkaStorageError
-                if matches!(self.plan.lasting_fault, Some(LastingFault::Firewall(_)))
-                    && self
-                        .nodes
-                        .iter()
-                        .filter_map(|node| node.pinned_memory_at_us)
-                        .any(|at_us| self.now_us() < at_us + 1_000_000) =>
-            {
+            ErrorCode::KafkaStorageError if self.may_reject_beside_pinned_memory() => {
                 self.count("rejected beside pinned memory");
                 Ok(())
             }
@@ -376,6 +368,15 @@ impl World {
             }
             code => Err(format!("{topic_partition:?}: {code:?}")),
         }
+    }
+
+    /// A firewall or overlapping faults can take a quorum for long. Batches that do not fit beside that partition's records
+    /// are then rejected, until the node's next check.
+    pub(crate) fn may_reject_beside_pinned_memory(&self) -> bool {
+        let mut pinned_at_us = self.nodes.iter().filter_map(|node| node.pinned_memory_at_us);
+        matches!(self.plan.lasting_fault, None | Some(LastingFault::Firewall(_)))
+            && self.plan.nodes > 1
+            && pinned_at_us.any(|at_us| self.now_us() < at_us + 1_000_000)
     }
 
     pub(crate) fn check_fetch(
