@@ -273,6 +273,10 @@ impl DiskFile for ScheduledFile {
         self.inner.allocate(position, len)
     }
 
+    fn allocate_to_free_space(&self, position: u64, len: u64) -> io::Result<()> {
+        self.inner.allocate_to_free_space(position, len)
+    }
+
     fn allocate_behind_end(&self, position: u64, len: u64) -> io::Result<()> {
         self.inner.allocate_behind_end(position, len)
     }

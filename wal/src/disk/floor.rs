@@ -14,9 +14,9 @@ use super::{BLOCK_BYTES, DirEntry, Disk, DiskFile, FileId, Mapping, OpenMode, Wr
 /// The space of a new partition's directory and its metadata file.
 const DIRECTORY_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
-/// An allocation of at most this size may use half of the floor. Records are deleted only after those before them have been
-/// written, and after the next segment has been created.
-const SMALL_BYTES_MAX: u64 = 64 << 10;
+/// A write that frees space leaves only 1/N of the floor, which is enough for a restart. The short segments that the WALs
+/// need may already have taken half of the floor.
+const DELETION_FLOOR_DIVISOR: u64 = 8;
 
 /// The error of an allocation that would take the free space below its floor.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +67,7 @@ struct Floor {
     partitions: PathBuf,
     exempt_prefix: &'static str,
     floor_bytes: u64,
-    /// Bytes that may be allocated without another measurement. At most half of the floor, because the last one may be old.
+    /// Bytes that may be allocated without another measurement. At most a quarter of the floor, because the last one may be old.
     unmeasured_bytes: AtomicU64,
 }
 
@@ -100,7 +100,7 @@ impl Floor {
         }
         let claim = SpaceClaim::new(&*self.disk, &self.data_dir, bytes, self.floor_bytes);
         let spare_bytes = claim.as_ref().map_or(0, |claim| claim.spare_bytes);
-        self.unmeasured_bytes.store(spare_bytes.min(self.floor_bytes / 2), Ordering::Relaxed);
+        self.unmeasured_bytes.store(spare_bytes.min(self.floor_bytes / 4), Ordering::Relaxed);
         claim.map(Some)
     }
 }
@@ -116,8 +116,8 @@ impl Disk for FlooredDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let Floor { disk, data_dir, floor_bytes, .. } = &*self.0;
-        // New partitions stop first. Thousands of them would leave no space for the accepted records of the others.
-        let claim = || SpaceClaim::new(&**disk, data_dir, DIRECTORY_BYTES, 2 * floor_bytes);
+        // New partitions stop first. Thousands of them would leave no space for coordinators, or for the records of the others.
+        let claim = || SpaceClaim::new(&**disk, data_dir, DIRECTORY_BYTES, 4 * floor_bytes);
         let _claim = match self.0.applies_to(path).then(claim).transpose() {
             Err(error) if !self.exists(path)? => return Err(error),
             claim => claim,
@@ -166,13 +166,14 @@ struct FlooredFile {
 
 impl FlooredFile {
     /// As on a full disk, a range needs no space if it lies within the file or its last block.
-    fn claim(&self, position: u64, len: u64) -> io::Result<Option<SpaceClaim>> {
+    fn claim(&self, position: u64, len: u64, frees_space: bool) -> io::Result<Option<SpaceClaim>> {
         let [start, end] = [position, position + len].map(|at| at.next_multiple_of(BLOCK_BYTES as u64));
         match self.floor.claim(end - start) {
             Err(_) if position + len <= self.file.len()? => Ok(None),
-            Err(_) if end - start <= SMALL_BYTES_MAX => {
+            Err(_) if frees_space => {
                 let Floor { disk, data_dir, floor_bytes, .. } = &*self.floor;
-                SpaceClaim::new(&**disk, data_dir, end - start, floor_bytes / 2).map(Some)
+                SpaceClaim::new(&**disk, data_dir, end - start, floor_bytes / DELETION_FLOOR_DIVISOR)
+                    .map(Some)
             }
             claim => claim,
         }
@@ -181,12 +182,17 @@ impl FlooredFile {
 
 impl DiskFile for FlooredFile {
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
-        let _claim = self.claim(position, len)?;
+        let _claim = self.claim(position, len, false)?;
+        self.file.allocate(position, len)
+    }
+
+    fn allocate_to_free_space(&self, position: u64, len: u64) -> io::Result<()> {
+        let _claim = self.claim(position, len, true)?;
         self.file.allocate(position, len)
     }
 
     fn allocate_behind_end(&self, position: u64, len: u64) -> io::Result<()> {
-        let _claim = self.claim(position, len)?;
+        let _claim = self.claim(position, len, false)?;
         self.file.allocate_behind_end(position, len)
     }
 
@@ -271,7 +277,7 @@ mod tests {
             disk.open(&Path::new(directory).join("file"), OpenMode::ReadWrite)
         };
         let is_denied = |result: io::Result<()>| result.is_err_and(|error| is_below_floor(&error));
-        set_free_bytes(3 * FLOOR);
+        set_free_bytes(5 * FLOOR);
         let file = open("/d/data/topic-0").unwrap();
 
         set_free_bytes(FLOOR + 40 * STEP);
@@ -283,12 +289,14 @@ mod tests {
         // The claims of other tests count too.
         assert!((35 * STEP..=40 * STEP).contains(&len), "{len} bytes were allocated");
 
-        set_free_bytes(FLOOR - STEP);
+        set_free_bytes(FLOOR / 3);
         assert!(is_denied(file.allocate(len, STEP)) && is_denied(file.allocate_behind_end(len, STEP)));
-        file.allocate(len, 100).expect("a small write may use half of the floor");
+        assert!(is_denied(file.allocate(len, 100)));
+        file.allocate_to_free_space(len, STEP + 100).expect("a deletion may use most of the floor");
+        len += STEP;
 
-        set_free_bytes(FLOOR / 2 - STEP);
-        assert!(is_denied(file.allocate(len + 100, BLOCK_BYTES as u64)));
+        set_free_bytes(FLOOR / 8 - STEP);
+        assert!(is_denied(file.allocate_to_free_space(len + 100, BLOCK_BYTES as u64)));
         file.allocate(len + 100, 100).expect("the last block has space");
         file.allocate(0, STEP).expect("the range is allocated");
         open("/d/data/exempt-0").unwrap().allocate(0, STEP).unwrap();

@@ -136,6 +136,12 @@ pub trait DiskFile: Send + Sync {
     /// Reserves blocks for a range so that writes to it cannot fail on a full disk. Extends the file to the
     /// end of the range.
     fn allocate(&self, position: u64, len: u64) -> io::Result<()>;
+    /// Like [`DiskFile::allocate`], for a write after which more space is freed. It may use a part of the space that a
+    /// [`FlooredDisk`] keeps free. Internal.
+    #[doc(hidden)]
+    fn allocate_to_free_space(&self, position: u64, len: u64) -> io::Result<()> {
+        self.allocate(position, len)
+    }
     /// Reserves blocks for a range beyond the end of the file, without changing the file's length. Setting
     /// the length releases the blocks beyond it.
     fn allocate_behind_end(&self, position: u64, len: u64) -> io::Result<()>;

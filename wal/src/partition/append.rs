@@ -402,6 +402,7 @@ impl<'a> AppendPlan<'a> {
             snapshots: self.snapshots.clone(),
             bypasses_page_cache,
             uses_read_cache: false,
+            precedes_deletion: false,
             pooled_bytes_max: 0,
         }
     }

@@ -59,6 +59,8 @@ pub(super) struct AppendJob {
     pub(super) bypasses_page_cache: bool,
     /// Whether the read cache keeps the batches that the page cache will lack.
     pub(super) uses_read_cache: bool,
+    /// Whether the deletion of a segment waits for this append.
+    pub(super) precedes_deletion: bool,
     /// Maximum size of a segment pool file that a new segment may reuse.
     pub(super) pooled_bytes_max: u64,
 }
@@ -116,6 +118,7 @@ impl AppendJob {
         }
         // ORDER: space for all files is reserved first, so that a full disk is detected before any byte is
         // written.
+        let frees_space = self.frees_space();
         for (files, created, write) in &self.writes {
             for file_kind in SegmentFileKind::ALL {
                 let path = files.path(file_kind);
@@ -130,7 +133,7 @@ impl AppendJob {
                     // Drops the bytes that an earlier attempt may have left; no reader has mapped them.
                     destroy::truncate(&*file, 0, Reason::InWal).map_err(to_error)?;
                 }
-                reserve(&*file, at, bytes).map_err(to_error)?;
+                reserve(&*file, at, bytes, frees_space).map_err(to_error)?;
             }
         }
         for snapshot in &self.snapshots {
@@ -150,6 +153,11 @@ impl AppendJob {
         // ORDER: after the last write, because the retry of a failed job may put other batches at these positions.
         cached.into_iter().for_each(|(segment, staged)| self.cache.read_cache().publish(segment, staged));
         Ok(())
+    }
+
+    /// Whether space can be freed after this append. Preallocated blocks are kept while directly written batches are pending.
+    fn frees_space(&self) -> bool {
+        self.precedes_deletion || self.writes.iter().any(|(.., write)| !write.direct_ranges.is_empty())
     }
 
     fn stage_in_read_cache(&self, segment: u64, write: &SegmentWrite) -> Option<Vec<StagedRun>> {
@@ -292,11 +300,11 @@ pub(super) fn snapshot_path(dir: &std::path::Path, offset: KafkaOffset) -> PathB
     dir.join(super::names::file_name(offset, "snapshot"))
 }
 
-fn reserve(file: &dyn DiskFile, at: u64, bytes: u64) -> std::io::Result<()> {
+fn reserve(file: &dyn DiskFile, at: u64, bytes: u64, frees_space: bool) -> std::io::Result<()> {
     if bytes == 0 {
         return Ok(());
     }
-    match file.allocate(at, bytes) {
+    match if frees_space { file.allocate_to_free_space(at, bytes) } else { file.allocate(at, bytes) } {
         // On a file system without fallocate, the write itself reports a full disk, with the same outcome.
         Err(error) if error.kind() == std::io::ErrorKind::Unsupported => Ok(()),
         result => result,

@@ -176,6 +176,7 @@ pub struct PartitionLog {
     pending_unlinks: VecDeque<(u64, Vec<PathBuf>)>,
     bypasses_page_cache: bool,
     uses_read_cache: bool,
+    precedes_deletion: bool,
     /// Whether a new segment reuses a file from the segment pool, if one is available.
     uses_pool: bool,
     /// Whether the next append closes the active segment.
@@ -213,6 +214,7 @@ impl PartitionLog {
             pending_unlinks: VecDeque::new(),
             bypasses_page_cache: false,
             uses_read_cache: false,
+            precedes_deletion: false,
             uses_pool: false,
             is_roll_requested: false,
             has_received_gaps: false,

@@ -147,6 +147,7 @@ impl PartitionLog {
         let create = (!self.is_created).then(|| self.identity.clone());
         let mut job = plan.take_job(create, self.bypasses_page_cache);
         job.uses_read_cache = self.uses_read_cache;
+        job.precedes_deletion = self.precedes_deletion;
         job.pooled_bytes_max = if self.uses_pool { policy.segment_bytes } else { 0 };
         let snapshots = plan.snapshots.iter().map(|snapshot| snapshot.offset).collect();
         let (segments, continues) = (plan.segments, plan.continues_segment);
@@ -170,6 +171,21 @@ impl PartitionLog {
     #[doc(hidden)]
     pub fn set_uses_read_cache(&mut self, uses_read_cache: bool) {
         self.uses_read_cache = uses_read_cache;
+    }
+
+    /// Returns whether the active segment has batches, and all of them are below `offset`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_wholly_below(&self, offset: KafkaOffset) -> bool {
+        let written = self.written();
+        written.position > 0 && written.next_offset <= offset
+    }
+
+    /// Sets whether the deletion of the active segment waits for the next append to close it. That append may use more of a
+    /// nearly full disk.
+    #[doc(hidden)]
+    pub fn set_precedes_deletion(&mut self, precedes_deletion: bool) {
+        self.precedes_deletion = precedes_deletion;
     }
 
     /// Whether writes of batches bypass the page cache.

@@ -168,11 +168,23 @@ impl Storage {
         {
             self.start_sync(context, group);
         }
+        if !self.write_behind.waiting_for_space.is_empty() {
+            self.start_appends_before_deletions(context);
+        }
         let free_slots = FILE_JOBS_MAX.saturating_sub(self.write_behind.in_flight);
         let ready = |group: &RaftGroupId| !context.partitions.get(group).is_some_and(|p| p.files.is_busy());
         let urgent: Vec<RaftGroupId> =
             self.write_behind.urgent_round_robin().filter(ready).take(free_slots).collect();
         urgent.into_iter().for_each(|group| self.start_append(context, group));
+    }
+
+    /// On a full disk most appends fail, and each failure delays all others. Those that free space therefore go first.
+    fn start_appends_before_deletions(&mut self, context: &mut ShardContext) {
+        let precedes_deletion = |group: &RaftGroupId| {
+            context.partitions.get(group).is_some_and(|p| p.files.is_wholly_below(p.deletable_below()))
+        };
+        let groups = self.write_behind.urgent_round_robin().filter(precedes_deletion).take(FILE_JOBS_MAX);
+        Vec::from_iter(groups).into_iter().for_each(|group| self.start_append(context, group));
     }
 
     fn expedite_aged_partitions(&mut self, context: &mut ShardContext, is_low_on_capacity: bool) {
@@ -231,6 +243,7 @@ impl Storage {
         let uses_pool = self.may_use_pool(context, group, &entries);
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         partition.files.set_uses_pool(uses_pool);
+        partition.files.set_precedes_deletion(partition.files.is_wholly_below(partition.deletable_below()));
         let config = &partition.config;
         let jitter_ms = jitter(group, written.0, config.segment_jitter_ms);
         let policy = roll_policy(&context.snapshot, config, &partition.name.topic);
@@ -333,11 +346,13 @@ impl Storage {
             Err(FilesError::NoSpace { .. }) if is_allocation => return,
             Ok(()) => {}
             Err(FilesError::NoSpace { .. }) => {
-                tracing::warn!(
-                    group = group.0,
-                    "no disk space for partition files; produce requests wait, while reads and deletes \
-                     continue"
-                );
+                if self.write_behind.waiting_for_space.is_empty() {
+                    tracing::warn!(
+                        group = group.0,
+                        "no disk space for partition files; produce requests wait, while reads and deletes \
+                         continue"
+                    );
+                }
                 self.write_behind.waiting_for_space.insert(group);
                 return self.schedule_file_retry(context, group, is_deletion, DISK_FULL_RETRY_MS);
             }
