@@ -54,6 +54,8 @@ pub(super) struct DiskSpace {
     /// Whether free space was near the reserve at startup, and has not been measured since.
     is_suspect: bool,
     is_low: bool,
+    /// Whether the WAL is on the same disk, and has a floor.
+    limits_wal: bool,
     /// Paused leaders are not resumed before this time, because they would resend an entry that does not fit.
     pub(super) resume_after_ms: u64,
     /// Other nodes that are low on space, and the time of their last report.
@@ -93,10 +95,13 @@ impl Shard {
         self.context.wal.set_disk_low(is_near_reserve);
     }
 
-    /// Keeps the growth of the WAL from using the last `bytes` of its disk. Call this before the first step. Internal.
+    /// Keeps the growth of the WAL from using the last `bytes` of its disk. On the data directory's disk, a WAL that only
+    /// grows for speed also leaves the reserve. Call this before the first step. Internal.
     #[doc(hidden)]
-    pub fn set_wal_floor(&mut self, bytes: u64) {
+    pub fn set_wal_floor(&mut self, bytes: u64, is_on_data_disk: bool) {
         self.context.wal.set_free_space_floor(bytes);
+        self.context.disk_space.limits_wal = is_on_data_disk && bytes > 0;
+        self.context.limit_wal_growth();
     }
 }
 
@@ -158,6 +163,17 @@ impl ShardContext {
             self.disk_space.resume_after_ms = self.now.mono_ms + RESEND_PAUSE_MS;
         }
         has_space
+    }
+
+    /// Keeps the WAL from taking the space that coordinators and accepted records need. Deleting records would not free it.
+    /// Followers continue below the reserve, so their WALs may then use half of it.
+    fn limit_wal_growth(&mut self) {
+        let (space, reserve_bytes) = (&self.disk_space, self.limits.disk_reserve_bytes);
+        let unwritten_bytes = (space.unwritten_bytes * u64::from(self.shard_count)).min(reserve_bytes);
+        let kept_bytes = if space.is_low { reserve_bytes / 2 } else { reserve_bytes };
+        if space.limits_wal {
+            self.wal.set_optional_growth_floor(kept_bytes.saturating_add(unwritten_bytes));
+        }
     }
 
     /// Whether a produced batch may be proposed now. Otherwise it waits for writes and commits to finish.
@@ -262,6 +278,7 @@ impl ShardContext {
         (self.disk_space.free_bytes, self.disk_space.unwritten_bytes) = (free_bytes, unwritten_bytes);
         (self.disk_space.measured_at_ms, self.disk_space.is_suspect) = (Some(self.now.mono_ms), false);
         self.wal.set_disk_low(is_low);
+        self.limit_wal_growth();
         match (self.id.0, has_changed, is_low) {
             (0, true, true) => tracing::warn!(
                 free_bytes,

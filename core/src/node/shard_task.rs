@@ -166,9 +166,10 @@ impl ShardTask {
         ));
         shard.borrow_mut().set_initial_free_space(super::disk_budget::free_bytes(&params.data_dir));
         let wal_disk_bytes = super::disk_budget::file_system_bytes(&params.wal.directory);
-        shard
-            .borrow_mut()
-            .set_wal_floor(super::disk_budget::wal_floor(params.limits.disk_reserve_bytes, wal_disk_bytes));
+        shard.borrow_mut().set_wal_floor(
+            super::disk_budget::wal_floor(params.limits.disk_reserve_bytes, wal_disk_bytes),
+            !super::disk_budget::are_on_separate_disks(&params.wal.directory, &params.data_dir),
+        );
         if params.shard.0 == 0 {
             let repaired = super::repaired::list(&*disk, &params.data_dir).map_err(error_to_string)?;
             shard.borrow_mut().announce_repairs(repaired);

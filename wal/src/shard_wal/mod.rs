@@ -59,7 +59,7 @@ pub use recycle::{GroupProgress, RecycleWork, ReleaseError};
 pub use wal_write::{WalWrite, copy_in_steps};
 
 use live_data::LiveDataTracker;
-use recycle::LastCheckpoint;
+use recycle::{LastCheckpoint, RecyclingPasses};
 use segments::{Segment, Segments, segment_len_for};
 use sizing::WriteLoad;
 use wal_write::Frame;
@@ -116,6 +116,7 @@ pub struct ShardWal {
     /// When the shard was first seen idle after the last WAL write.
     idle_since_ms: Option<u64>,
     checkpoint: Option<LastCheckpoint>,
+    passes: RecyclingPasses,
 }
 
 impl ShardWal {
@@ -412,6 +413,7 @@ impl LogSink for ShardWal {
         // Cap the commit index at this entry. Later entries may not reach the disk, and startup may then fill
         // their indexes with entries from the write cache.
         let commit = commit.min(entry.index);
+        self.passes.entry_bytes += entry.data.len() as u64;
         let is_worth_caching = self.is_worth_caching(entry);
         match self.locate_direct_write(group, entry) {
             Some(planned_direct) => self.put_direct_batch(group, commit, entry, planned_direct),

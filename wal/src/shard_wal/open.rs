@@ -6,15 +6,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::preparation::WalJob;
-use super::segments::{FreeSlot, Segment, Segments};
+use super::recycle::RecyclingPasses;
+use super::segments::{FreeSlot, Segment, Segments, segment_len_for};
 use super::sizing::WriteLoad;
 use super::wal_write::{Frame, WalWrite};
 use super::{OPENING, OpenWrite, ShardWal, WRITE, WalConfig, WalError, frame_len, slot_path};
 use crate::direct_write::{DirectWriteFile, DirectWriteTracker};
 use crate::disk::{Disk, DiskFile, OpenMode, create_dirs_durably};
 use crate::frame::{
-    FIRST_WRITE_POSITION, FRAME_HEADER_BYTES, FrameInfo, FrameKind, OpenedSegment, SegmentHeaderError,
-    encode_opened, padded_write_len,
+    FIRST_WRITE_POSITION, FrameInfo, FrameKind, OpenedSegment, SegmentHeaderError, encode_opened,
+    padded_write_len,
 };
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{LiveSegment, Recovered, Slot};
@@ -40,10 +41,12 @@ impl ShardWal {
 
         let slot =
             take_best_free_slot(&mut free, &config).unwrap_or(FreeSlot { slot: next_slot, filled_len: None });
+        let opened = opened_frame(&live, recovered);
         let len = match slot.filled_len {
             Some(len) if len == config.segment_bytes => len,
             _ => config.first_segment_bytes,
         };
+        let len = len.max(segment_len_for(opened.len()));
         let segment = Segment { sequence: recovered.next_sequence, slot: slot.slot, len };
         let oldest_live = live.first().map_or(segment.sequence, |oldest| oldest.sequence);
         create_dirs_durably(disk, &config.directory).map_err(WalError::io("creation", &config.directory))?;
@@ -54,7 +57,7 @@ impl ShardWal {
         WalJob::for_whole_segment(&config, segment, slot, oldest_live, has_direct_writes)
             .run(disk)
             .map_err(WalError::io("preparation of a segment", &path))?;
-        let first_write = opening_write(&config, segment, &live, recovered);
+        let first_write = opening_write(&config, segment, opened, recovered);
         perform_write(disk, &path, &first_write)?;
 
         let mut live_segments: VecDeque<Segment> = live
@@ -93,6 +96,7 @@ impl ShardWal {
             ends_with_close_frame: true,
             idle_since_ms: None,
             checkpoint: None,
+            passes: RecyclingPasses::default(),
             config,
         })
     }
@@ -143,21 +147,19 @@ fn take_best_free_slot(free: &mut Vec<FreeSlot>, config: &WalConfig) -> Option<F
     Some(free.swap_remove(best))
 }
 
-fn opening_write(
-    config: &WalConfig,
-    segment: Segment,
-    live: &[LiveSegment],
-    recovered: &Recovered,
-) -> WalWrite {
-    let (wal_write, durable) = (recovered.next_write, recovered.last_turn);
+/// Returns the frame that lists the earlier segments.
+fn opened_frame(live: &[LiveSegment], recovered: &Recovered) -> Frame {
     let mut earlier_segments: Vec<OpenedSegment> =
         live.iter().map(|live| OpenedSegment { sequence: live.sequence, end: live.end }).collect();
     for (at, sequence) in recovered.gaps.iter().rev() {
         earlier_segments.insert(*at, OpenedSegment { sequence: *sequence, end: FIRST_WRITE_POSITION });
     }
     let payload = encode_opened(&earlier_segments);
-    let info = FrameInfo::without_entry(FrameKind::Opened, frame_len(&payload));
-    let body_len = FRAME_HEADER_BYTES + payload.len();
+    Frame { info: FrameInfo::without_entry(FrameKind::Opened, frame_len(&payload)), payload }
+}
+
+fn opening_write(config: &WalConfig, segment: Segment, opened: Frame, recovered: &Recovered) -> WalWrite {
+    let (wal_write, durable, body_len) = (recovered.next_write, recovered.last_turn, opened.len());
     WalWrite {
         is_cached: false,
         path: slot_path(&config.directory, segment.slot),
@@ -168,7 +170,7 @@ fn opening_write(
         sequence: WalSeq(segment.sequence.0),
         durable,
         identity: config.identity,
-        frames: vec![Frame { info, payload }],
+        frames: vec![opened],
         body_len,
         placed: Vec::new(),
         deferred: Vec::new(),

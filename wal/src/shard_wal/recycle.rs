@@ -25,6 +25,23 @@ pub(crate) struct LastCheckpoint {
     pub(crate) flushed: BTreeMap<RaftGroupId, RaftIndex>,
 }
 
+/// After this time, paused recycling is tried again, because the live data may have become obsolete.
+const PAUSE_MS: u64 = 30_000;
+
+/// The passes of the recycling over all full segments. Live data may exceed the segments that are kept, and each pass then fills new
+/// ones. Recycling those would never end, so it pauses once a pass has saved nothing.
+#[derive(Debug, Default)]
+pub(super) struct RecyclingPasses {
+    /// The segment before which the running pass ends.
+    end: Option<WalSeq>,
+    /// The number of full segments that the last pass has left, unless that pass was followed by a pause.
+    left_count: Option<usize>,
+    /// The bytes of new entries since the last pass has ended.
+    pub(super) entry_bytes: u64,
+    /// The number of full segments when the pause began, and its end.
+    pause: Option<(usize, u64)>,
+}
+
 /// The progress of a Raft group, as reported by the shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupProgress {
@@ -88,7 +105,35 @@ impl ShardWal {
         let has_surplus = full_segment_count > self.config.segments_kept
             && (self.config.busy_bytes == 0
                 || self.segments.live_bytes_before(self.open_write.sequence) > self.retained_bytes_max());
-        full_segment_count > 0 && (has_surplus || should_save_space || self.is_at_size_limit())
+        full_segment_count > 0
+            && ((has_surplus || should_save_space) && self.may_save_space() || self.is_at_size_limit())
+    }
+
+    /// Whether releasing segments may save space. Only a WAL with a floor, as every node has, is ever paused.
+    fn may_save_space(&self) -> bool {
+        let Some((full_segment_count, until_ms)) = self.passes.pause else { return true };
+        self.write_load.floor_bytes == 0
+            || self.segments.live_count() - 1 > full_segment_count
+            || self.write_load.window_start_ms >= until_ms
+    }
+
+    /// Records the release of a segment.
+    fn advance_pass(&mut self) {
+        let passes = &mut self.passes;
+        passes.pause = None;
+        if self.segments.oldest().sequence < *passes.end.get_or_insert(self.segments.current().sequence) {
+            return;
+        }
+        let count = self.segments.live_count() - 1;
+        // Under load, it is new entries that fill the segments.
+        let is_futile = passes.entry_bytes < self.config.segment_bytes / 2
+            && passes.left_count.is_some_and(|left_count| count >= left_count);
+        *passes = RecyclingPasses {
+            end: None,
+            entry_bytes: 0,
+            left_count: (count > 0 && !is_futile).then_some(count),
+            pause: is_futile.then_some((count, self.write_load.window_start_ms + PAUSE_MS)),
+        };
     }
 
     /// Returns the work required to release the oldest segment, limited to about `limit` items so that each
@@ -158,6 +203,8 @@ impl ShardWal {
             }
         }
         self.live_data.forget_segment(oldest);
-        Ok(self.segments.release_oldest(&self.config))
+        let released = self.segments.release_oldest(&self.config);
+        self.advance_pass();
+        Ok(released)
     }
 }

@@ -63,6 +63,8 @@ pub(crate) struct Segments {
     planned_lens: BTreeMap<WalSeq, u64>,
     /// The segment length requested for a frame that is about to be added.
     requested_len: Option<u64>,
+    /// The length to try next, after the floor has denied twice as much.
+    reduced_len: Option<u64>,
     /// The first segment that may refer to directly written batches. This and all later segments have the
     /// newer format version in their header.
     pub(super) direct_writes_from: Option<WalSeq>,
@@ -88,6 +90,7 @@ impl Segments {
             is_release_suspended: false,
             planned_lens: BTreeMap::new(),
             requested_len: None,
+            reduced_len: None,
             direct_writes_from: None,
         }
     }
@@ -298,14 +301,18 @@ impl ShardWal {
             return self.next_chunk_job();
         }
         if self.segments.retry_at_ms.is_some_and(|at| now_ms < at) || !self.needs_new_segment() {
+            self.segments.reduced_len = None;
             return None;
         }
         let free = self.segments.take_slot(&self.config, self.urgency())?;
         let newest = *self.segments.prepared.back().unwrap_or(self.segments.current());
         let sequence = WalSeq(newest.sequence.0 + 1);
+        let is_new_slot = free.filled_len != Some(self.config.segment_bytes);
+        let reduced_len = self.segments.reduced_len.take();
         // Frames that were already assigned to this segment were positioned for its planned length, or the full one.
         let default_len = match sequence > self.open_write.sequence {
-            true => self.next_segment_len(newest.len, free.filled_len != Some(self.config.segment_bytes)),
+            true if is_new_slot && let Some(len) = reduced_len => len,
+            true => self.next_segment_len(newest.len, is_new_slot),
             false => self.config.segment_bytes,
         };
         let len = self.segments.next_len(sequence, default_len);
@@ -319,7 +326,7 @@ impl ShardWal {
         let is_needed = len <= self.short_segment_len() && newest.sequence <= self.open_write.sequence;
         let is_growth = !is_needed && len > free.filled_len.unwrap_or(0);
         if is_growth && sequence > self.open_write.sequence {
-            in_progress.floor_bytes = self.write_load.floor_bytes;
+            in_progress.floor_bytes = self.write_load.floor_for(has_waiter);
         }
         self.segments.preparing = Some(in_progress);
         self.next_chunk_job()
@@ -407,7 +414,9 @@ impl ShardWal {
         if !self.write_load.is_busy {
             // The files of released segments can be removed only after a new segment's header is written.
             return prepared_bytes == 0
-                && (remaining_bytes < self.short_segment_len() / 2 || self.segments.retired.len() > 1);
+                && (remaining_bytes < self.short_segment_len() / 2
+                    || self.segments.retired.len() > 1
+                    || self.is_urgent.get());
         }
         // A waiting batch may be too large for the short segments that are prepared.
         let is_too_short =
@@ -461,11 +470,9 @@ impl ShardWal {
                 // fills the slot again, because it is unknown how far the failed attempt got.
                 self.segments.free_slots.push_front(in_progress.free_slot);
                 self.segments.retired.extend(in_progress.retired);
-                let retry_at_ms = now_ms + self.config.retry_ms;
-                if is_below_floor(&error) {
-                    self.stay_quiet_until(retry_at_ms, in_progress.has_waiter);
-                } else {
-                    self.segments.retry_at_ms = Some(retry_at_ms);
+                match is_below_floor(&error) {
+                    true => self.on_segment_denied(in_progress.segment.len, in_progress.has_waiter, now_ms),
+                    false => self.segments.retry_at_ms = Some(now_ms + self.config.retry_ms),
                 }
             }
             Err(error) => {
@@ -474,6 +481,20 @@ impl ShardWal {
             }
         }
         Ok(())
+    }
+
+    /// Handles a segment of `len` bytes that the floor has denied. Its slot is the first free one.
+    fn on_segment_denied(&mut self, len: u64, has_waiter: bool, now_ms: u64) {
+        // The file is unchanged, so a slot that needs no new space may go first.
+        if self.segments.retry_at_ms.is_none() {
+            self.segments.free_slots.rotate_left(1);
+        }
+        // A shorter segment may still hold the batches that are waiting.
+        let half_len = (len / 2).next_multiple_of(BLOCK as u64);
+        match !has_waiter && half_len > self.short_segment_len() {
+            true => self.segments.reduced_len = Some(half_len),
+            false => self.stay_quiet_until(now_ms + self.config.retry_ms, has_waiter),
+        }
     }
 
     /// Whether the disk was full during the last attempt to prepare a segment, or the in-flight WAL write is

@@ -12,6 +12,9 @@ use crate::frame::BLOCK;
 /// Space in a short segment for each Raft group: its state, its part of a checkpoint, an entry, and a margin.
 const GROUP_BYTES: u64 = 1 << 10;
 
+/// Space in a short segment for each live one. A WAL that is retained for long then has about a thousand files at most.
+const LIVE_SEGMENT_BYTES: u64 = BLOCK as u64;
+
 /// Length of the window over which the write rate is measured.
 const WINDOW_MS: u64 = 1_000;
 
@@ -22,10 +25,13 @@ pub(super) struct WriteLoad {
     pub(super) is_disk_low: bool,
     /// The free space that the growth of the WAL must leave, or 0 for no limit.
     pub(super) floor_bytes: u64,
+    /// The free space that a segment must leave if it only makes the WAL faster, and no entry needs its length.
+    optional_floor_bytes: u64,
     quiet_until_ms: u64,
     /// Whether a request was waiting for the segment whose denial has set `quiet_until_ms`, until that time.
     pub(super) is_request_denied: bool,
-    window_start_ms: u64,
+    /// The time of the last update, to within [`WINDOW_MS`].
+    pub(super) window_start_ms: u64,
     /// Number of bytes written since `window_start_ms`.
     pub(super) window_bytes: u64,
 }
@@ -34,6 +40,11 @@ impl WriteLoad {
     /// Creates the initial state. `segment_len` is the length of the WAL's first segment after startup.
     pub(super) fn new(config: &WalConfig, segment_len: u64) -> Self {
         Self { is_busy: config.busy_bytes == 0 || segment_len == config.segment_bytes, ..Self::default() }
+    }
+
+    /// Returns the free space that a new segment must leave.
+    pub(super) fn floor_for(&self, has_waiter: bool) -> u64 {
+        self.floor_bytes.max(if has_waiter { 0 } else { self.optional_floor_bytes })
     }
 
     pub(super) fn update(&mut self, config: &WalConfig, now_ms: u64, has_waiter: bool) {
@@ -54,6 +65,12 @@ impl ShardWal {
         self.write_load.floor_bytes = bytes;
     }
 
+    /// Sets a higher floor for the segments that only make the WAL faster. Internal.
+    #[doc(hidden)]
+    pub fn set_optional_growth_floor(&mut self, bytes: u64) {
+        self.write_load.optional_floor_bytes = bytes;
+    }
+
     /// Returns the size of the write cache's file. Internal.
     #[doc(hidden)]
     #[must_use]
@@ -70,16 +87,23 @@ impl ShardWal {
             self.config.first_segment_bytes = self.config.first_segment_bytes.min(short_len);
             self.config.busy_bytes = BUSY_BYTES;
         }
-        self.write_load.is_request_denied = self.is_urgent.replace(false) || has_waiter;
+        // On a low disk no Produce request waits, and a follower must still be able to request the segment for one entry.
+        let is_urgent = self.is_urgent.replace(false) && !self.write_load.is_disk_low;
+        self.write_load.is_request_denied = is_urgent || has_waiter;
         (self.write_load.is_busy, self.write_load.quiet_until_ms) = (false, until_ms);
     }
 
-    /// Returns the length of a short segment. With a floor it may be very short, and must still hold what recycling rewrites
+    /// Returns the length of a short segment. With a floor it may be very short, and should still hold what recycling rewrites
     /// for all Raft groups. Otherwise each release would fill the next segment.
     pub(super) fn short_segment_len(&self) -> u64 {
-        let groups = if self.write_load.floor_bytes > 0 { self.live_data.group_count() as u64 } else { 0 };
-        let len = (groups * GROUP_BYTES).next_multiple_of(BLOCK as u64);
-        len.clamp(self.config.first_segment_bytes, self.config.segment_bytes)
+        if self.write_load.floor_bytes == 0 {
+            return self.config.first_segment_bytes;
+        }
+        let group_bytes = (self.live_data.group_count() as u64 * GROUP_BYTES).next_multiple_of(BLOCK as u64);
+        let retained_count = if self.is_release_suspended() { self.segments.live_count() as u64 } else { 0 };
+        group_bytes
+            .max(retained_count * LIVE_SEGMENT_BYTES)
+            .clamp(self.config.first_segment_bytes, self.config.segment_bytes)
     }
 
     /// Returns the length of the segment after the current one, if a frame needs it before its preparation has begun. A floor
@@ -97,7 +121,11 @@ impl ShardWal {
     /// Sets whether the disk is low on space. If so, the WAL recycles segments early. Unless `busy_bytes` is
     /// 0, it also adds only short segments as long as no write is waiting.
     pub fn set_disk_low(&mut self, is_low: bool) {
-        self.write_load.is_disk_low = is_low;
+        let was_low = std::mem::replace(&mut self.write_load.is_disk_low, is_low);
+        if is_low && !was_low && self.write_load.floor_bytes > 0 {
+            // The Produce requests that have been waiting are now rejected.
+            self.is_urgent.set(false);
+        }
     }
 
     /// Whether the WAL still uses short segments because its write rate is low.

@@ -640,18 +640,8 @@ fn growth_stops_at_the_floor_and_the_wal_continues_with_short_segments() {
 
 #[test]
 fn recycling_ends_although_the_states_of_all_groups_exceed_the_first_segment() {
-    let config = WalConfig {
-        first_segment_bytes: 16 << 10,
-        segment_bytes: 4 << 20,
-        wal_max_bytes: 32 << 20,
-        busy_bytes: 256 << 10,
-        ..small_config()
-    };
-    let disk = SimDisk::new(1);
-    let mut rig = Rig::open(&disk, config, Model::new(), 1).unwrap();
-    // All growth is denied.
-    rig.wal.set_free_space_floor(1 << 30);
-    disk.set_faults(SimFaults { capacity: Some(8 << 20), ..SimFaults::default() });
+    let (mut rig, _) = rig_below_its_floor();
+    let disk = rig.disk.clone();
     for term in 1..10 {
         (1..=200).for_each(|group| rig.put_state(RaftGroupId(group), term, LogStart::default()));
         rig.drain().unwrap();
@@ -659,6 +649,129 @@ fn recycling_ends_although_the_states_of_all_groups_exceed_the_first_segment() {
             rig.recycle().unwrap();
         }
         assert!(!rig.wal.should_recycle() && disk.used_bytes() < 1 << 20, "{term}: {}", disk.used_bytes());
+    }
+}
+
+/// Returns a WAL whose growth is denied, so that all its segments are short.
+fn rig_below_its_floor() -> (Rig, WalConfig) {
+    let config = WalConfig {
+        first_segment_bytes: 16 << 10,
+        segment_bytes: 4 << 20,
+        wal_max_bytes: 64 << 20,
+        busy_bytes: 256 << 10,
+        ..small_config()
+    };
+    let disk = SimDisk::new(1);
+    let mut rig = Rig::open(&disk, config.clone(), Model::new(), 1).unwrap();
+    rig.wal.set_free_space_floor(1 << 30);
+    rig.wal.set_disk_low(true);
+    disk.set_faults(SimFaults { capacity: Some(64 << 20), ..SimFaults::default() });
+    (rig, config)
+}
+
+#[test]
+fn recycling_ends_although_uncommitted_entries_exceed_a_short_segment() {
+    for (groups, bytes) in [(4, 1_000), (4, 3_000), (10, 500), (2, 7_000), (1, 30_000)] {
+        let (mut rig, _) = rig_below_its_floor();
+        let recycle = |rig: &mut Rig| (0..10).map(|_| rig.recycle().unwrap()).sum::<usize>();
+        let mut first_used_bytes = None;
+        for round in 0..20 {
+            // The last three entries of each group stay uncommitted.
+            (0..3 * groups).for_each(|number| rig.append(RaftGroupId(1 + number % groups), bytes));
+            rig.drain().unwrap();
+            recycle(&mut rig);
+            assert!(!rig.wal.should_recycle(), "{groups} groups, {bytes} bytes, round {round}");
+            let used_bytes = rig.wal.used_bytes();
+            assert!(used_bytes <= 3 * *first_used_bytes.get_or_insert(used_bytes), "round {round}");
+        }
+
+        (1..=groups).for_each(|group| rig.remove(RaftGroupId(group)));
+        rig.drain().unwrap();
+        rig.now_ms += 60_000;
+        rig.prepare_segment().unwrap();
+        recycle(&mut rig);
+        assert_eq!(rig.wal.usage().0, 1, "segments are released once their data is obsolete");
+    }
+}
+
+#[test]
+fn recycling_ends_although_uncommitted_entries_exceed_the_kept_segments() {
+    let mut rig =
+        Rig::open(&SimDisk::new(1), WalConfig { wal_max_bytes: 8 << 20, ..small_config() }, Model::new(), 1)
+            .unwrap();
+    rig.wal.set_free_space_floor(1);
+    (0..60).for_each(|number| rig.append(RaftGroupId(1 + number % 20), 5_000));
+    rig.drain().unwrap();
+    (0..10).for_each(|_| _ = rig.recycle().unwrap());
+    assert!(!rig.wal.should_recycle());
+}
+
+/// The node does not count as low on space, so nothing else would end the rejections.
+#[test]
+fn batches_are_accepted_while_the_space_above_the_floor_holds_them() {
+    let (short, full, floor) = (64 << 10, 1 << 20, 8 << 20);
+    for (busy_bytes, batch_bytes) in [(0, 30_000), (0, 100_000), (4 << 10, 30_000), (4 << 10, 100_000)] {
+        let config = WalConfig {
+            first_segment_bytes: short,
+            segment_bytes: full,
+            wal_max_bytes: 16 * full,
+            reserve_bytes: full / 4,
+            busy_bytes,
+            ..small_config()
+        };
+        let disk = SimDisk::new(1);
+        let mut rig = Rig::open(&disk, config, Model::new(), 1).unwrap();
+        rig.wal.set_free_space_floor(floor / 4);
+        rig.wal.set_optional_growth_floor(floor);
+        for number in 0..40 {
+            let capacity = Some(disk.used_bytes() + floor + if number < 3 { 2 * full } else { full * 3 / 4 });
+            disk.set_faults(SimFaults { capacity, ..SimFaults::default() });
+            let is_accepted = (0..20).any(|_| {
+                rig.wal.mark_urgent();
+                rig.now_ms += 200;
+                rig.prepare_segment().unwrap();
+                rig.wal.has_capacity(batch_bytes)
+            });
+            assert!(is_accepted, "{busy_bytes}: batch {number} of {batch_bytes} bytes");
+            rig.append(A, batch_bytes);
+            rig.drain().unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_retained_wal_does_not_consist_of_thousands_of_short_segments() {
+    let (mut rig, _) = rig_below_its_floor();
+    rig.wal.set_release_suspended(true);
+    for index in 1..=2_000 {
+        rig.put_entry(A, RaftIndex(index), 1, 100);
+        rig.drain().unwrap();
+    }
+    assert!(rig.wal.usage().0 < 100, "{:?}", rig.wal.usage());
+}
+
+/// The first write after a start lists all live segments.
+#[test]
+fn a_wal_opens_although_the_list_of_its_segments_exceeds_a_short_one() {
+    let (mut rig, config) = rig_below_its_floor();
+    // Without a floor, the short segments keep their length.
+    rig.wal.set_free_space_floor(0);
+    let mut index = 0;
+    for segment_count in [240, 260, 500, 520, 780] {
+        while rig.wal.usage().0 < segment_count {
+            index += 1;
+            rig.put_entry(A, RaftIndex(index), 1, 100);
+            rig.drain().unwrap();
+            rig.now_ms += 1_000;
+            rig.prepare_segment().unwrap();
+        }
+        rig = Rig::open(&rig.disk, config.clone(), Model::new(), 1).unwrap();
+        index += 1;
+        rig.put_entry(A, RaftIndex(index), 1, 100);
+        rig.drain().unwrap();
+        let recovered = recover(&rig.disk, &config).unwrap();
+        assert!(recovered.damage.is_empty(), "{segment_count} segments");
+        assert_eq!(recovered.groups[&A].entries.len() as u64, index);
     }
 }
 
