@@ -2,8 +2,8 @@
 //! startup; the shards and the directory checks also read the free space here.
 //!
 //! Invariant: the default reserve takes at most an eighth of its file system. So do the WALs of all shards
-//! together, counted at their usual four segments each, unless the segments are already at their minimum
-//! size.
+//! together, counted at their usual four segments each. With very many shards for their disk they take up to a
+//! third, unless the segments are already at their minimum size.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -17,8 +17,11 @@ use crate::runtime::file_system::FileSystemSpace;
 const RESERVE_SHARD_BYTES: u64 = 64 << 20;
 const RESERVE_SHARDS_MIN: u16 = 4;
 
-/// Lower limit to which the WAL segment size is reduced on a small disk.
-const SEGMENT_BYTES_MIN: u64 = 16 << 20;
+/// The smallest WAL segment that costs no throughput. Each release of a segment syncs partition files.
+const EFFICIENT_SEGMENT_BYTES_MIN: u64 = 16 << 20;
+
+/// Lower limit to which the WAL segment size is reduced on a small disk. It holds a batch of the default maximum size.
+const SEGMENT_BYTES_MIN: u64 = 2 << 20;
 
 /// Maximum disk space that the WALs of an idle node use for segments prepared in advance.
 const IDLE_BYTES_MAX: u64 = 288 << 20;
@@ -56,7 +59,7 @@ pub(super) fn default_reserve(disk_bytes: u64, shards: u16) -> u64 {
     }
 }
 
-/// Returns the free space that growing WALs leave on their disk: as much as the records of followers leave. A separate WAL disk
+/// Returns the free space that growing WALs always leave on their disk: as much as the records of followers leave. A separate WAL disk
 /// may be much smaller than the disk for which the reserve was chosen.
 pub(super) fn wal_floor(reserve_bytes: u64, wal_disk_bytes: u64) -> u64 {
     (reserve_bytes / 4).min(wal_disk_bytes / 16)
@@ -72,12 +75,30 @@ pub(super) fn are_on_separate_disks(one: &Path, other: &Path) -> bool {
     matches!([one, other].map(Path::metadata), [Ok(one), Ok(other)] if one.dev() != other.dev())
 }
 
+/// Returns the space that the WALs of all shards usually take under load.
+fn usual_wal_bytes(wal: &WalConfig, shards: u16) -> u64 {
+    4 * wal.segment_bytes * u64::from(shards)
+}
+
 /// Reduces the WAL segment size on a small disk. With few shards, full-size segments are prepared at startup,
 /// provided that they fit in `usable_bytes`, because zero-filling them later would slow down the first traffic.
 pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, usable_bytes: u64, shards: u16) {
-    while wal.segment_bytes > SEGMENT_BYTES_MIN && 4 * wal.segment_bytes * u64::from(shards) > disk_bytes / 8
-    {
-        wal.segment_bytes /= 2;
+    // Deleting records does not shrink a WAL, so WALs that filled the disk would stop producers for good.
+    for (bytes_min, disk_fraction) in [(EFFICIENT_SEGMENT_BYTES_MIN, 8), (SEGMENT_BYTES_MIN, 3)] {
+        while wal.segment_bytes > bytes_min && usual_wal_bytes(wal, shards) > disk_bytes / disk_fraction {
+            wal.segment_bytes /= 2;
+        }
+    }
+    wal.first_segment_bytes = wal.first_segment_bytes.min(wal.segment_bytes / 4);
+    wal.reserve_bytes = wal.reserve_bytes.min(wal.segment_bytes / 4);
+    if wal.segment_bytes < EFFICIENT_SEGMENT_BYTES_MIN {
+        tracing::warn!(
+            shards,
+            disk_bytes,
+            wal_bytes = usual_wal_bytes(wal, shards),
+            "the WAL's disk is small for this many shards, which lowers the throughput; lower `shards`, or add space"
+        );
+        return;
     }
     if (FIRST_SEGMENT_BYTES + wal.segment_bytes) * u64::from(shards) <= IDLE_BYTES_MAX.min(usable_bytes) {
         (wal.first_segment_bytes, wal.busy_bytes) = (FIRST_SEGMENT_BYTES, 0);
@@ -124,6 +145,17 @@ mod tests {
                 assert!(needed_bytes < free_bytes, "{disk_mib} MiB, {shards} shards, restart {restart}");
                 free_bytes -= needed_bytes;
             }
+        }
+    }
+
+    #[test]
+    fn the_wals_of_many_shards_leave_most_of_a_small_disk_for_records() {
+        for (disk_mib, shards) in [(200, 1), (1_500, 32), (2_400, 96), (8_192, 96), (20_480, 96)] {
+            let mut wal =
+                WalConfig::new(Path::new("/"), Identity::new(NodeId(1), [1; 16], 1).wal(ShardId(0)));
+            fit_wal(&mut wal, disk_mib << 20, u64::MAX, shards);
+            assert!(usual_wal_bytes(&wal, shards) <= (disk_mib << 20) / 3, "{disk_mib} MiB, {shards} shards");
+            assert!(2 * wal.reserve_bytes.max(wal.first_segment_bytes) <= wal.segment_bytes);
         }
     }
 

@@ -82,6 +82,7 @@ fn a_data_directory_that_is_a_file_is_rejected() {
 #[ignore = "needs root: run tests/run-ignored"]
 fn a_disk_too_small_is_rejected() {
     let Some(disk) = LoopDisk::mount(40) else { return };
+    let _filler = disk.fill(128);
     let mut broker = Broker::prepare("small-disk", Options::default().data_dir(&disk.path().join("data")));
     assert_start_fails(&mut broker, &["space", "No space", "full"]);
 }
@@ -97,7 +98,7 @@ fn full_wal_disk_is_reported_and_a_failed_resharding_is_undone() {
     let mut broker = Broker::start_with("full-wal-disk", options);
     produce(&broker, "kept", 0..10);
     let margin = disk.path().join("margin");
-    std::fs::write(&margin, vec![1; 48 << 20]).expect("the disk has space");
+    std::fs::write(&margin, vec![1; 8 << 20]).expect("the disk has space");
     let _filler = disk.fill(0);
     eventually("the full disk is a health condition", EXIT_TIMEOUT, || {
         let response = chronik_tests::http::get(&broker.admin_address(), "/health");

@@ -1,4 +1,4 @@
-//! Nothing that clients or the node do uses up the disk reserve, so a full node can always restart and delete a topic.
+//! Nothing that clients or the node do uses up the disk reserve, so a full node can serve groups, restart and delete a topic.
 
 use std::process::Command;
 use std::time::Duration;
@@ -12,11 +12,14 @@ use chronik_tests::loopdisk::{LoopDisk, free_kib};
 use chronik_tests::process::eventually;
 use chronik_tests::program::run;
 use chronik_tests::records::batch;
+use chronik_tests::topics::{delete_records, try_create_replicated};
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
-    FindCoordinatorRequest, FindCoordinatorResponse, OffsetCommitRequest, OffsetCommitResponse, TopicName,
+    FindCoordinatorRequest, FindCoordinatorResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, OffsetCommitRequest, OffsetCommitResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
 
@@ -97,9 +100,19 @@ impl NearlyFull {
                 errors.extend(sent.iter().map(|header| connection.produce_response(header).unwrap().error));
             }
             acknowledged += errors.iter().filter(|error| **error == ErrorCode::None).count();
-            errors.contains(&ErrorCode::KafkaStorageError)
+            errors.iter().all(|error| *error == ErrorCode::KafkaStorageError)
+                && self.broker.log().contains("has reached disk_reserve")
         });
         acknowledged
+    }
+
+    fn commit_offset(&self) {
+        let mut connection = self.broker.connect();
+        eventually("a commit succeeds", TIMEOUT, || {
+            let find = FindCoordinatorRequest::default().with_key("group-0".into());
+            let _: FindCoordinatorResponse = connection.request(ApiKey::FindCoordinator, 2, &find).unwrap();
+            chronik_tests::web::commit_offset(&mut connection, "group-0", "wide", 0)
+        });
     }
 
     fn check_restarts_and_deletion(mut self, acknowledged: usize) {
@@ -138,6 +151,7 @@ fn growing_wals_leave_space() {
         (4, 9_000, false, 400, [256, 30]),
         (16, 1_500, true, 1_000, [180, 140]),
         (16, 3_000, false, 3_000, [64, 60]),
+        (32, 20_000, false, 64, [360, 200]),
     ] {
         let Some(disk) = LoopDisk::mount(disk_mib) else { return };
         let wal_dir = has_wal_dir.then(|| format!("--wal-dir={}", disk.path().join("w").display()));
@@ -145,6 +159,11 @@ fn growing_wals_leave_space() {
             wal_dir.iter().fold(Options::default().shards(shards), |options, flag| options.argument(flag));
         let node = NearlyFull::start(disk, options, partitions, space_mib);
         let acknowledged = node.produce_until_rejected();
+        // By then, the accepted records are in their files.
+        std::thread::sleep(Duration::from_secs(4));
+        let free_mib = free_kib(&node.disk.path()) >> 10;
+        assert!(free_mib > node.reserve_mib / 4, "{shards} shards, {partitions} partitions: {free_mib} MiB");
+        node.commit_offset();
         node.check_restarts_and_deletion(acknowledged);
     }
 }
@@ -162,12 +181,8 @@ fn offset_commits_leave_space() {
     let topic = OffsetCommitRequestTopic::default().with_name(TopicName("wide".into()));
     let request = OffsetCommitRequest::default()
         .with_topics(vec![topic.with_partitions((0..100).map(offset).collect())]);
+    node.commit_offset();
     let mut connection = node.broker.connect();
-    eventually("a commit succeeds", TIMEOUT, || {
-        let find = FindCoordinatorRequest::default().with_key("group-0".into());
-        let _: FindCoordinatorResponse = connection.request(ApiKey::FindCoordinator, 2, &find).unwrap();
-        chronik_tests::web::commit_offset(&mut connection, "group-0", "wide", 0)
-    });
     let is_committed = |number: &u32| {
         let request =
             request.clone().with_group_id(StrBytes::from_string(format!("group-{}", number % 40)).into());
@@ -177,6 +192,82 @@ fn offset_commits_leave_space() {
     let commits = (0..2_000).take_while(is_committed).count();
     assert!((10..2_000).contains(&commits), "{commits} commits");
     node.check_restarts_and_deletion(0);
+}
+
+/// Each shard gets enough traffic for its WAL to reach its final size.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn the_wals_of_many_shards_do_not_fill_a_small_disk() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(400) else { return };
+    let options = Options::default().shards(8).data_dir(&disk.path().join("d"));
+    let broker = Broker::start_with("full-wals", options);
+    let mut connection = broker.connect();
+    // The larger batches exceed a WAL segment.
+    for (round, bytes) in [32 << 10, 3 << 20].into_iter().cycle().take(10).enumerate() {
+        let (topic, value) = (format!("round-{round}"), batch(&[vec![7; bytes]]));
+        command(&broker, &format!("topic create {topic} --partitions 8 --config max.message.bytes=4000000"));
+        for partition in (0..8).cycle().take((80 << 20) / bytes) {
+            eventually("the batch is accepted", TIMEOUT, || {
+                connection.produce(&topic, partition, value.clone()).unwrap().error == ErrorCode::None
+            });
+        }
+        command(&broker, &format!("topic delete {topic}"));
+    }
+    // So does this change of the metadata.
+    let replicas = Vec::from_iter((0..4_000).map(|partition| format!("{partition}:1"))).join(",");
+    let resource = |number: u32| {
+        let config = AlterableConfig::default()
+            .with_name("leader.replication.throttled.replicas".into())
+            .with_value(Some(StrBytes::from_string(replicas.clone())));
+        let topic = format!("configured-{number}");
+        assert_eq!(try_create_replicated(&mut connection, &topic, 1, 1, &[]), 0);
+        AlterConfigsResource::default()
+            .with_resource_type(2)
+            .with_resource_name(StrBytes::from_string(topic))
+            .with_configs(vec![config])
+    };
+    let request = IncrementalAlterConfigsRequest::default().with_resources((0..120).map(resource).collect());
+    let response: IncrementalAlterConfigsResponse =
+        connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).unwrap();
+    assert!(
+        response.responses.iter().all(|resource| resource.error_code == 0),
+        "{:?}",
+        response.responses[0]
+    );
+    command(&broker, "topic delete configured-0");
+}
+
+/// Only a closed segment can be deleted, and it is closed after the records that still wait in the WAL.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn deleting_records_frees_space_although_others_wait_for_their_files() {
+    const RESERVE_KIB: u64 = 512 << 10;
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(1_200) else { return };
+    let options = Options::default().shards(1).argument(&format!("--disk-reserve={RESERVE_KIB}KiB"));
+    let mut broker = Broker::start_with("full-deletion", options.data_dir(&disk.path().join("d")));
+    command(&broker, "topic create full --partitions 1");
+    let produce = |broker: &Broker, count: usize| {
+        let (mut connection, value) = (broker.connect(), batch(&[vec![7; 32 << 10]]));
+        for _ in 0..count {
+            assert_eq!(connection.produce("full", 0, value.clone()).unwrap().error, ErrorCode::None);
+        }
+    };
+    produce(&broker, 1_600);
+    // A new process measures the free space before its first write to a partition's files.
+    broker.stop_cleanly();
+    broker.restart();
+    // So few records wait for 2 s before they are written there.
+    produce(&broker, 4);
+    broker.process().pause();
+    let _filler = disk.fill(RESERVE_KIB * 3 / 64);
+    broker.process().signal(libc::SIGCONT);
+    eventually("the records wait", TIMEOUT, || broker.log().contains("no disk space for partition files"));
+
+    let free_kib_before = free_kib(&disk.path());
+    delete_records(&mut broker.connect(), "full", 1_604);
+    eventually("the space is free", TIMEOUT, || free_kib(&disk.path()) > free_kib_before + (35 << 10));
 }
 
 /// Each batch is larger than a shard's part of the reserve.

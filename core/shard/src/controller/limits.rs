@@ -16,8 +16,7 @@ use super::ControllerHost;
 use crate::context::ShardContext;
 use crate::metrics::limits::Limit;
 
-/// Maximum size of one change, which is one batch. It must fit a prepared WAL segment, or all later changes
-/// would wait behind it.
+/// Maximum size of one change, which is one batch. All later changes wait until the WAL has space for it.
 const CHANGE_BYTES_MAX: u64 = 16 << 20;
 
 /// Time within which a node may resend a request. It resends after 2 s without a response, or when the active
