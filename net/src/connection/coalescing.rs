@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use crate::rt::skips::Skips;
 
-/// A pause has this many steps after the responses, and at most as many before. A burst of requests spans fewer.
+/// A pause has at least this many steps after the responses, and at most as many before. A burst of requests spans fewer.
 const STEPS: u32 = 3;
+
+/// A longer pause has more steps. In longer ones, the five requests that a Java producer has in flight would look like a burst.
+const STEP_MAX: Duration = Duration::from_micros(1_500);
 
 /// Requests of this size together are worth dispatching, however many shards they wake.
 const BYTES_MAX: u64 = 128 << 10;
@@ -19,6 +22,7 @@ const BYTES_MAX: u64 = 128 << 10;
 pub(super) struct Pause {
     /// The time between two checks of the socket.
     pub(super) step: Duration,
+    later_steps_max: u32,
     unread_bytes: u64,
     was_waiting: bool,
     /// The number of steps that ended before the responses, and of those that ended after them with more bytes.
@@ -31,8 +35,10 @@ pub(super) struct Pause {
 impl Pause {
     /// Begins a pause that the service has asked for, unless the connection's `skips` leave it out. The socket must be empty.
     pub(super) fn begin(duration: Duration, skips: &mut Skips) -> Option<Self> {
+        let steps = (duration.as_micros().div_ceil(STEP_MAX.as_micros()) as u32).max(STEPS);
         skips.should_try().then_some(Self {
-            step: duration / STEPS,
+            step: duration / steps,
+            later_steps_max: steps,
             unread_bytes: 0,
             was_waiting: true,
             waiting_steps: 0,
@@ -57,7 +63,7 @@ impl Pause {
         self.growing_steps += u32::from(has_grown);
         self.waiting_steps += u32::from(is_waiting);
         self.later_steps += u32::from(has_grown && !is_waiting);
-        (has_grown || was_waiting) && self.later_steps < STEPS
+        (has_grown || was_waiting) && self.later_steps < self.later_steps_max
     }
 }
 
@@ -69,11 +75,11 @@ mod tests {
     type Client = fn(u64, u64) -> u64;
 
     /// Returns the share of pauses that begin, the longest one, and the mean time from the responses to the end of a pause.
-    fn run(client: Client, response_us: u64) -> (f64, u64, u64) {
+    fn run(pause_ms: u64, client: Client, response_us: u64) -> (f64, u64, u64) {
         let (mut skips, mut begun, mut longest_us, mut added_us, count) =
             (Skips::default(), 0, 0, 0, 100_000);
         for _ in 0..count {
-            let Some(mut pause) = Pause::begin(Duration::from_millis(4), &mut skips) else { continue };
+            let Some(mut pause) = Pause::begin(Duration::from_millis(pause_ms), &mut skips) else { continue };
             let step_us = pause.step.as_micros() as u64;
             let mut times_us = (1..).map(|number| number * step_us);
             let end_us = times_us
@@ -91,13 +97,18 @@ mod tests {
         let unlimited: Client = |at_us, _| at_us / 1_100 * 10_000;
         let five_in_flight: Client =
             |at_us, response_us| at_us.checked_sub(response_us).map_or(0, |us| (us / 1_100 + 1).min(5));
-        for (client, response_us, longest_us) in [
-            (unlimited, 200, 4_000),
-            (unlimited, 3_000, 7_000),
-            (unlimited, 1_000_000, 8_000),
-            (five_in_flight, 2_500, 5_400),
+        for (pause_ms, client, response_us, longest_us) in [
+            (4, unlimited, 200, 4_000),
+            (4, unlimited, 3_000, 7_000),
+            (4, unlimited, 1_000_000, 8_000),
+            (4, five_in_flight, 2_500, 5_400),
+            (6, unlimited, 200, 6_000),
+            (6, unlimited, 1_000_000, 10_500),
+            (6, five_in_flight, 2_500, 7_500),
+            (8, five_in_flight, 1_000, 8_000),
+            (20, five_in_flight, 1_000, 8_000),
         ] {
-            let (share, pause_us, _) = run(client, response_us);
+            let (share, pause_us, _) = run(pause_ms, client, response_us);
             assert!(
                 share == 1.0 && pause_us <= longest_us,
                 "responses after {response_us} µs: {share}, {pause_us} µs"
@@ -117,7 +128,7 @@ mod tests {
         ];
         for (name, client) in clients {
             for response_us in [100, 1_200, 3_000, 20_000] {
-                let (share, _, added_us) = run(client, response_us);
+                let (share, _, added_us) = run(6, client, response_us);
                 assert!(
                     share < 0.002 && added_us <= 5,
                     "{name}, responses after {response_us} µs: {share}, {added_us} µs"
