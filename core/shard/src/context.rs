@@ -313,8 +313,12 @@ impl ShardContext {
     /// A replica that is being added counts only once it has caught up and become a voter, so a reassignment
     /// never causes writes to be rejected. The exception is a recovered partition, which had those replicas before.
     pub(super) fn required_in_sync(&self, group: RaftGroupId) -> usize {
-        let Some(partition) = self.partitions.get(&group) else { return 0 };
-        let configured = partition.config.min_insync_replicas as usize;
+        self.partitions.get(&group).map_or(0, |partition| self.required_in_sync_of(partition))
+    }
+
+    /// As [`Self::required_in_sync`], without another lookup of the partition.
+    pub(super) fn required_in_sync_of(&self, partition: &Partition) -> usize {
+        let (group, configured) = (partition.group, partition.config.min_insync_replicas as usize);
         let voter_count = partition.in_sync.voter_count;
         if configured <= voter_count {
             return configured;

@@ -120,6 +120,8 @@ pub struct Shard {
     creation: PartitionCreation,
     caching: Caching,
     pacing: CommitPacing,
+    /// Empty between calls. Kept, so that applying a batch allocates nothing.
+    completed_waiters: Vec<(partition::Waiter, bool)>,
     io_config: IoConfig,
     health: fitness::HealthMonitor,
     /// The controller, which runs the metadata quorum. Shard 0 only.

@@ -418,7 +418,7 @@ impl Shard {
     }
 
     fn apply(&mut self, group: RaftGroupId, entries: &[LogEntry]) {
-        let mut completed = Vec::new();
+        let mut completed = std::mem::take(&mut self.completed_waiters);
         for entry in entries {
             let Some(partition) = self.context.partitions.get_mut(&group) else { return };
             let applied = partition.apply(entry, self.context.now.mono_ms, self.context.now.wall_ms);
@@ -431,7 +431,7 @@ impl Shard {
             }
             if let Applied::Marker { producer_id, commits } = applied {
                 // ORDER: a coordinator must see appends and markers in log order.
-                self.complete_waiters(group, std::mem::take(&mut completed));
+                self.complete_waiters(group, completed.drain(..));
                 self.coordinators.groups.marker_applied(group, producer_id, commits);
             }
             if let Applied::LogStart(offset) = applied {
@@ -461,7 +461,8 @@ impl Shard {
         }
         self.context.step_changes.fetch_wakeups.insert(group);
         self.storage.schedule_write(&mut self.context, group);
-        self.complete_waiters(group, completed);
+        self.complete_waiters(group, completed.drain(..));
+        self.completed_waiters = completed;
     }
 
     /// Resumes everything that waited for quorum contact. Called when the Raft group's quorum has responded
@@ -568,7 +569,11 @@ impl Shard {
     }
 
     /// Tells each waiting request whether the entry that it waited for was applied.
-    pub(crate) fn complete_waiters(&mut self, group: RaftGroupId, completed: Vec<(Waiter, bool)>) {
+    pub(crate) fn complete_waiters(
+        &mut self,
+        group: RaftGroupId,
+        completed: impl IntoIterator<Item = (Waiter, bool)>,
+    ) {
         for (waiter, applied) in completed {
             match waiter.who {
                 WaiterKind::Produce { .. } => {

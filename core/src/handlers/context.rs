@@ -236,6 +236,15 @@ pub fn resolve(
     partition: i32,
     internal_allowed: bool,
 ) -> Result<RaftGroupId, ErrorCode> {
+    raft_group_of(resolve_requested_topic(snapshot, topic, internal_allowed)?, partition)
+}
+
+/// As [`resolve`], for all partitions of a topic.
+pub(super) fn resolve_requested_topic<'a>(
+    snapshot: &'a Snapshot,
+    topic: &TopicRef,
+    internal_allowed: bool,
+) -> Result<&'a TopicView, ErrorCode> {
     let (view, unknown_topic_error) = match topic {
         TopicRef::Name(name) => (snapshot.topic(name), ErrorCode::UnknownTopicOrPartition),
         TopicRef::Id(id) => (snapshot.topic_by_id(id), ErrorCode::UnknownTopicId),
@@ -244,7 +253,7 @@ pub fn resolve(
     if !internal_allowed && is_internal(&view.name) {
         return Err(ErrorCode::InvalidTopicException);
     }
-    raft_group_of(view, partition)
+    Ok(view)
 }
 
 /// As [`resolve`], for a partition of a fetch session.

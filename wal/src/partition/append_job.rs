@@ -121,13 +121,12 @@ impl AppendJob {
         let frees_space = self.frees_space();
         for (files, created, write) in &self.writes {
             for file_kind in SegmentFileKind::ALL {
-                let path = files.path(file_kind);
                 let (at, bytes) = write.extent(file_kind);
                 let stale_to = if file_kind == SegmentFileKind::Log { files.stale_to() } else { 0 };
                 if (bytes == 0 && !created) || at + bytes < stale_to {
                     continue;
                 }
-                let to_error = |error| FilesError::write(&path, "reserving space", error);
+                let to_error = |error| FilesError::write(&files.path(file_kind), "reserving space", error);
                 let file = self.cache.writer(disk, files, file_kind).map_err(to_error)?;
                 if *created && stale_to == 0 {
                     // Drops the bytes that an earlier attempt may have left; no reader has mapped them.
@@ -203,8 +202,7 @@ impl AppendJob {
         if bytes == 0 {
             return Ok(());
         }
-        let path = files.path(file_kind);
-        let to_error = |error| FilesError::write(&path, "writing", error);
+        let to_error = |error| FilesError::write(&files.path(file_kind), "writing", error);
         let file = self.cache.writer(disk, files, file_kind).map_err(to_error)?;
         match file_kind {
             SegmentFileKind::Log => return self.write_batches(&*file, files, write, staged),
@@ -227,8 +225,8 @@ impl AppendJob {
         write: &SegmentWrite,
         staged: &[StagedRun],
     ) -> Result<(), FilesError> {
-        let path = files.path(SegmentFileKind::Log);
-        let to_error = |error| FilesError::write(&path, "writing", error);
+        let path = || files.path(SegmentFileKind::Log);
+        let to_error = |error| FilesError::write(&path(), "writing", error);
         let (start, bytes) = write.extent(SegmentFileKind::Log);
         let end_marker = zero_terminator_range(start + bytes, files.stale_to());
         let end_marker = zeros((end_marker.end - end_marker.start) as usize);
@@ -256,7 +254,7 @@ impl AppendJob {
             .map_err(to_error)?;
         }
         let Some(length) = deferred_length else { return Ok(()) };
-        file.fdatasync().map_err(|error| fatal(&path, "fdatasync", error))?;
+        file.fdatasync().map_err(|error| fatal(&path(), "fdatasync", error))?;
         file.write_all_at(length, start).map_err(to_error)
     }
 }

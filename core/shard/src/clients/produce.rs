@@ -240,10 +240,7 @@ impl ClientRequests {
         if !matches!(item.header, HeaderTrust::Mirrored(_)) && context.is_mirror(item.group) {
             return Some(mirrored::read_only_rejection());
         }
-        let is_not_restoring =
-            context.partitions.get(&item.group).is_none_or(|partition| !partition.is_being_restored());
-        let restore_check = if is_not_restoring { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
-        if let Err(code) = restore_check.and_then(|()| self.check_min_isr(context, item.group, acks)) {
+        if let Err(code) = self.check_availability(context, item.group, acks) {
             context.expect_sequence_gaps(item.group);
             return Some(ProduceOutcome::rejected(code));
         }
@@ -367,11 +364,20 @@ impl ClientRequests {
         }
     }
 
-    fn check_min_isr(&self, context: &ShardContext, group: RaftGroupId, acks: Acks) -> Result<(), ErrorCode> {
+    /// Checks that the partition is not being restored, and that its ISR is large enough.
+    fn check_availability(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        acks: Acks,
+    ) -> Result<(), ErrorCode> {
         let Some(partition) = context.partitions.get(&group) else {
             return Err(context.missing_partition_error(group));
         };
-        if acks == Acks::All && partition.in_sync.count() < context.required_in_sync(group) {
+        if partition.is_being_restored() {
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        if acks == Acks::All && partition.in_sync.count() < context.required_in_sync_of(partition) {
             return Err(ErrorCode::NotEnoughReplicas);
         }
         Ok(())

@@ -38,7 +38,10 @@ pub(super) fn rejection_at_limit(
     group: RaftGroupId,
     info: &BatchInfo,
 ) -> Option<ProduceOutcome> {
-    let partition = context.partitions.get(&group).filter(|_| info.has_producer_id())?;
+    if !info.has_producer_id() {
+        return None;
+    }
+    let partition = context.partitions.get(&group)?;
     let (table, id) = (&partition.producers, info.producer_id);
     let limit = if (table.is_full() || context.is_at_producer_limit()) && !table.contains(id) {
         Limit::Producers

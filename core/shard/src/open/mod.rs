@@ -259,6 +259,7 @@ impl Shard {
             watermarks: Default::default(),
             creation: PartitionCreation::default(),
             pacing: Default::default(),
+            completed_waiters: Vec::new(),
             health: Default::default(),
             caching: Default::default(),
             controller: None,

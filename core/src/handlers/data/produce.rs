@@ -23,7 +23,7 @@ use chronik_wal::compress::Compression;
 use chronik_wal::types::{NodeId, ShardId};
 
 use crate::handlers::authorization::topic_authorizer::{ResourceRef, TopicAuthorizer};
-use crate::handlers::context::{Connection, HandlerContext, resolve};
+use crate::handlers::context::{Connection, HandlerContext, raft_group_of, resolve_requested_topic};
 use crate::handlers::dispatch::{CompletionCallback, Outcome, frame, frame_or_close};
 use crate::handlers::gather::slice_for;
 use crate::handlers::quotas::QuotaMeter;
@@ -204,13 +204,13 @@ impl PendingProduce {
         let mut slices = Vec::new();
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
-            let is_allowed = authorizer.is_allowed(&topic.topic);
+            let view = match authorizer.is_allowed(&topic.topic) {
+                true => resolve_requested_topic(&self.snapshot, &topic.topic, internal_allowed),
+                false => Err(ErrorCode::TopicAuthorizationFailed),
+            };
             for partition in topic.partitions {
                 let slot = ResponseSlot { topic: self.response.topics.len(), partition: partitions.len() };
-                let resolved_group = match is_allowed {
-                    true => resolve(&self.snapshot, &topic.topic, partition.index, internal_allowed),
-                    false => Err(ErrorCode::TopicAuthorizationFailed),
-                };
+                let resolved_group = view.and_then(|view| raft_group_of(view, partition.index));
                 let error = match (resolved_group, partition.records) {
                     (Err(error), _) => error,
                     (Ok(_), None) => ErrorCode::InvalidRecord,
