@@ -80,12 +80,14 @@ fn number_after(path: &str, label: &str, position: usize) -> Option<f64> {
     numbers.split_whitespace().nth(position)?.parse().ok()
 }
 
-/// Returns how often the node's present threads have slept.
+/// Returns how often the node's threads have slept. One that has ended counts as it was last seen.
 fn wake_ups(node: &Node) -> f64 {
     let threads = fs::read_dir(format!("/proc/{}/task", node.process.id())).expect("the node is running");
-    let status_of = |thread: fs::DirEntry| format!("{}/status", thread.path().display());
-    threads
-        .flatten()
-        .filter_map(|thread| number_after(&status_of(thread), "voluntary_ctxt_switches:", 0))
-        .sum()
+    let count_of = |thread: fs::DirEntry| {
+        let status = format!("{}/status", thread.path().display());
+        Some((thread.file_name(), number_after(&status, "voluntary_ctxt_switches:", 0)?))
+    };
+    let mut counts = node.wake_ups_by_thread.borrow_mut();
+    counts.extend(threads.flatten().filter_map(count_of));
+    counts.values().sum()
 }

@@ -3,6 +3,9 @@
 //!
 //! Invariant: the namespaces have no name and no route to the machine. They end with their processes.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -26,6 +29,7 @@ const PEER_NETWORK: &str = "10.79";
 /// A running node.
 pub(super) struct Node {
     pub(super) process: Process,
+    pub(super) wake_ups_by_thread: RefCell<BTreeMap<OsString, f64>>,
     host: String,
 }
 
@@ -113,7 +117,11 @@ impl Nodes {
             command.args(node_flags(cluster, id, count, shards, uses_tls).split_whitespace());
             let log = directory.path().join(format!("node-{id}.log"));
             let process = Process::start(&format!("node {id}"), &mut command, &log).expect("unshare starts");
-            Node { process, host: format!("{CLIENT_NETWORK}.{cluster}.{id}") }
+            Node {
+                process,
+                wake_ups_by_thread: RefCell::default(),
+                host: format!("{CLIENT_NETWORK}.{cluster}.{id}"),
+            }
         };
         let mut nodes = Vec::from_iter((1..=count).map(start));
         for (id, node) in (1..).zip(&mut nodes) {
