@@ -225,7 +225,9 @@ impl ShardContext {
         if !space.is_low && self.usable_space_bytes() == 0 {
             return Some(at_ms + FAST_MEASURE_EVERY_MS);
         }
-        (space.is_low || space.accepted_bytes > 0).then_some(at_ms + MEASURE_EVERY_MS)
+        // The WAL's floor follows from the last measurement, which may be old on an idle shard.
+        let is_wal_denied = space.limits_wal && self.wal.disk_is_full();
+        (space.is_low || space.accepted_bytes > 0 || is_wal_denied).then_some(at_ms + MEASURE_EVERY_MS)
     }
 
     /// Starts a measurement if one is due, and forgets reports that have expired.

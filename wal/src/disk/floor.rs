@@ -14,8 +14,8 @@ use super::{BLOCK_BYTES, DirEntry, Disk, DiskFile, FileId, Mapping, OpenMode, Wr
 /// The space of a new partition's directory and its metadata file.
 const DIRECTORY_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
-/// A write that frees space leaves only 1/N of the floor, which is enough for a restart. The short segments that the WALs
-/// need may already have taken half of the floor.
+/// A write that frees space leaves only 1/N of the floor, because the space returns moments later. The short segments that
+/// the WALs need may already have taken half of the floor.
 const DELETION_FLOOR_DIVISOR: u64 = 8;
 
 /// The error of an allocation that would take the free space below its floor.

@@ -173,14 +173,6 @@ impl PartitionLog {
         self.uses_read_cache = uses_read_cache;
     }
 
-    /// Returns whether the active segment has batches, and all of them are below `offset`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_wholly_below(&self, offset: KafkaOffset) -> bool {
-        let written = self.written();
-        written.position > 0 && written.next_offset <= offset
-    }
-
     /// Sets whether the deletion of the active segment waits for the next append to close it. That append may use more of a
     /// nearly full disk.
     #[doc(hidden)]

@@ -389,6 +389,17 @@ impl ShardWal {
         self.write_load.floor_bytes == 0 || self.request_segment(segment_len_for(bytes + FRAME_HEADER_BYTES))
     }
 
+    /// Requests the segment for an entry of a coordinator or the controller, for which [`ShardWal::has_capacity`] is false. On a
+    /// low disk, the WAL may not grow by itself. Internal.
+    #[doc(hidden)]
+    pub fn request_space_for_own_write(&mut self, bytes: usize) {
+        let required_len = segment_len_for(bytes + FRAME_HEADER_BYTES) + self.reserve_bytes();
+        let is_limited = self.write_load.is_disk_low && self.write_load.floor_bytes > 0;
+        if self.request_space_for(bytes) && is_limited && required_len > self.short_segment_len() {
+            self.request_segment(required_len);
+        }
+    }
+
     fn request_segment(&mut self, required_len: u64) -> bool {
         let open_write = &self.open_write;
         let used_bytes = open_write.position + padded_write_len(open_write.body_len) as u64;

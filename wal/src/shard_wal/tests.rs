@@ -740,6 +740,27 @@ fn batches_are_accepted_while_the_space_above_the_floor_holds_them() {
 }
 
 #[test]
+fn a_large_write_of_a_coordinator_gets_its_segment_between_the_two_floors() {
+    for bytes in [5_000, 12_000, 100_000, 900_000] {
+        let (mut rig, _) = rig_below_its_floor();
+        rig.wal.set_free_space_floor(1 << 20);
+        rig.wal.set_optional_growth_floor(1 << 30);
+        for number in 0..5 {
+            let is_accepted = (0..20).any(|_| {
+                rig.wal.mark_urgent();
+                rig.wal.request_space_for_own_write(bytes);
+                rig.now_ms += 200;
+                rig.prepare_segment().unwrap();
+                rig.wal.has_capacity(bytes)
+            });
+            assert!(is_accepted, "write {number} of {bytes} bytes");
+            rig.append(A, bytes);
+            rig.drain().unwrap();
+        }
+    }
+}
+
+#[test]
 fn a_retained_wal_does_not_consist_of_thousands_of_short_segments() {
     let (mut rig, _) = rig_below_its_floor();
     rig.wal.set_release_suspended(true);

@@ -186,8 +186,8 @@ impl ControllerHost {
             }
         };
         if !context.has_capacity_for_plan(data.len() as u64) {
-            // All later changes would wait behind one that exceeds a regular WAL segment.
-            context.wal.request_space_for(data.len());
+            // All later changes would wait behind one that exceeds the WAL's segments.
+            context.wal.request_space_for_own_write(data.len());
             return false;
         }
         let offset = context.driver.log_end_offset(group).unwrap_or_default();

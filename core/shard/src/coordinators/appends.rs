@@ -259,12 +259,16 @@ impl<C: Coordinator> Coordinators<C> {
     }
 }
 
-/// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they do not fit in a standard
-/// segment.
+/// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they do not fit in the next one.
 fn has_capacity(context: &mut ShardContext, bytes: u64) -> bool {
-    context.has_space_for_own_writes(bytes)
-        && (context.has_capacity(bytes)
-            || (context.wal.request_space_for(bytes as usize) && context.has_capacity(bytes)))
+    if !context.has_space_for_own_writes(bytes) {
+        return false;
+    }
+    let has_capacity = context.has_capacity(bytes);
+    if !has_capacity {
+        context.wal.request_space_for_own_write(bytes as usize);
+    }
+    has_capacity
 }
 
 fn record_bytes(record: &Record) -> usize {

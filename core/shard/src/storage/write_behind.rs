@@ -23,6 +23,7 @@ use super::direct_write_region::large_bytes;
 use super::lost_files::write_error;
 use crate::context::ShardContext;
 use crate::memory::MemoryUse;
+use crate::partition::Partition;
 use crate::topics::roll_policy;
 use crate::{Job, JobOwner};
 
@@ -180,10 +181,8 @@ impl Storage {
 
     /// On a full disk most appends fail, and each failure delays all others. Those that free space therefore go first.
     fn start_appends_before_deletions(&mut self, context: &mut ShardContext) {
-        let precedes_deletion = |group: &RaftGroupId| {
-            context.partitions.get(group).is_some_and(|p| p.files.is_wholly_below(p.deletable_below()))
-        };
-        let groups = self.write_behind.urgent_round_robin().filter(precedes_deletion).take(FILE_JOBS_MAX);
+        let frees_space = |group: &RaftGroupId| context.partitions.get(group).is_some_and(is_wholly_deleted);
+        let groups = self.write_behind.urgent_round_robin().filter(frees_space).take(FILE_JOBS_MAX);
         Vec::from_iter(groups).into_iter().for_each(|group| self.start_append(context, group));
     }
 
@@ -243,7 +242,7 @@ impl Storage {
         let uses_pool = self.may_use_pool(context, group, &entries);
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         partition.files.set_uses_pool(uses_pool);
-        partition.files.set_precedes_deletion(partition.files.is_wholly_below(partition.deletable_below()));
+        partition.files.set_precedes_deletion(is_wholly_deleted(partition));
         let config = &partition.config;
         let jitter_ms = jitter(group, written.0, config.segment_jitter_ms);
         let policy = roll_policy(&context.snapshot, config, &partition.name.topic);
@@ -427,6 +426,12 @@ impl Storage {
             self.schedule_write(context, group);
         }
     }
+}
+
+/// Returns whether a partition's active segment has batches, and all of its records are deleted, including those that are
+/// not written yet. The next appends then close that segment.
+fn is_wholly_deleted(partition: &Partition) -> bool {
+    partition.files.written().position > 0 && partition.high_watermark <= partition.deletable_below()
 }
 
 /// Returns a partition's jitter within `segment.jitter.ms`. It is deterministic for a segment, and differs
