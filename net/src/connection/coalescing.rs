@@ -127,8 +127,10 @@ mod tests {
             ("50 MB/s", |at_us, _| at_us * 50),
         ];
         for (name, client) in clients {
-            for response_us in [100, 1_200, 3_000, 20_000] {
-                let (share, _, added_us) = run(6, client, response_us);
+            for (pause_ms, response_us) in
+                [100, 1_200, 3_000, 20_000].into_iter().flat_map(|us| [(4, us), (6, us)])
+            {
+                let (share, _, added_us) = run(pause_ms, client, response_us);
                 assert!(
                     share < 0.002 && added_us <= 5,
                     "{name}, responses after {response_us} µs: {share}, {added_us} µs"
