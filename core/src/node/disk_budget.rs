@@ -83,7 +83,7 @@ fn usual_wal_bytes(wal: &WalConfig, shards: u16) -> u64 {
 /// Reduces the WAL segment size on a small disk. With few shards, full-size segments are prepared at startup,
 /// provided that they fit in `usable_bytes`, because zero-filling them later would slow down the first traffic.
 pub(super) fn fit_wal(wal: &mut WalConfig, disk_bytes: u64, usable_bytes: u64, shards: u16) {
-    // Deleting records does not shrink a WAL, so WALs that filled the disk would stop producers for good.
+    // Deleting records does not shrink a WAL, so WALs that filled the disk would stop producers permanently.
     for (bytes_min, disk_fraction) in [(EFFICIENT_SEGMENT_BYTES_MIN, 8), (SEGMENT_BYTES_MIN, 3)] {
         while wal.segment_bytes > bytes_min && usual_wal_bytes(wal, shards) > disk_bytes / disk_fraction {
             wal.segment_bytes /= 2;

@@ -215,26 +215,51 @@ fn the_wals_of_many_shards_do_not_fill_a_small_disk() {
         command(&broker, &format!("topic delete {topic}"));
     }
     // So does this change of the metadata.
+    create_configured_topics(&broker);
+    change_configs(&broker, 120, ErrorCode::None);
+    command(&broker, "topic delete configured-0");
+}
+
+fn create_configured_topics(broker: &Broker) {
+    let mut connection = broker.connect();
+    for number in 0..120 {
+        assert_eq!(try_create_replicated(&mut connection, &format!("configured-{number}"), 1, 1, &[]), 0);
+    }
+}
+
+/// Changes 27 KB of the configs of each of the first `topic_count` topics, and expects the error `code`.
+fn change_configs(broker: &Broker, topic_count: u32, code: ErrorCode) {
     let replicas = Vec::from_iter((0..4_000).map(|partition| format!("{partition}:1"))).join(",");
     let resource = |number: u32| {
         let config = AlterableConfig::default()
             .with_name("leader.replication.throttled.replicas".into())
             .with_value(Some(StrBytes::from_string(replicas.clone())));
-        let topic = format!("configured-{number}");
-        assert_eq!(try_create_replicated(&mut connection, &topic, 1, 1, &[]), 0);
         AlterConfigsResource::default()
             .with_resource_type(2)
-            .with_resource_name(StrBytes::from_string(topic))
+            .with_resource_name(StrBytes::from_string(format!("configured-{number}")))
             .with_configs(vec![config])
     };
-    let request = IncrementalAlterConfigsRequest::default().with_resources((0..120).map(resource).collect());
+    let request =
+        IncrementalAlterConfigsRequest::default().with_resources((0..topic_count).map(resource).collect());
     let response: IncrementalAlterConfigsResponse =
-        connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).unwrap();
-    assert!(
-        response.responses.iter().all(|resource| resource.error_code == 0),
-        "{:?}",
-        response.responses[0]
-    );
+        broker.connect().request(ApiKey::IncrementalAlterConfigs, 1, &request).unwrap();
+    let has_code = response.responses.iter().all(|resource| resource.error_code == code.code());
+    assert!(has_code, "{:?}", response.responses[0]);
+}
+
+/// Changes of the metadata are committed in order, so the deletion would wait behind a change that finds no space.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn a_large_metadata_change_does_not_keep_a_full_node_from_deleting_topics() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(3_000) else { return };
+    let options = Options::default().shards(16).argument("--disk-reserve=120MiB");
+    let broker = Broker::start_with("full-metadata", options.data_dir(&disk.path().join("d")));
+    create_configured_topics(&broker);
+    let _filler = disk.fill(24 << 10);
+    eventually("the disk is full", TIMEOUT, || broker.log().contains("has reached disk_reserve"));
+    change_configs(&broker, 120, ErrorCode::PolicyViolation);
+    change_configs(&broker, 35, ErrorCode::None);
     command(&broker, "topic delete configured-0");
 }
 

@@ -254,6 +254,8 @@ pub enum InternalBug {
     SharedWalOverwritten,
     /// Consumers at the end of a partition are handed its new batches even if these belong to a transaction.
     TransactionalBatchesHandedOver,
+    /// A growing WAL takes the last free space of its disk.
+    WalFloorIgnored,
 }
 
 #[cfg(debug_assertions)]

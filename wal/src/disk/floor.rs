@@ -4,6 +4,7 @@
 //! Invariant: [`FlooredDisk`] fails only calls that may also fail on a full disk, with the same kind of error, and before
 //! they change anything.
 
+use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,11 +38,21 @@ pub(crate) struct SpaceClaim {
 
 static CLAIMED_BYTES: AtomicU64 = AtomicU64::new(0);
 
+thread_local! {
+    static COUNTS_OTHER_CLAIMS: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Makes this thread ignore the claims of the others, for a simulation whose disks no other thread uses. Internal.
+pub fn ignore_claims_of_other_threads() {
+    COUNTS_OTHER_CLAIMS.set(false);
+}
+
 impl SpaceClaim {
     /// Claims space on the file system of `path`. Drop the claim once the space is allocated.
     pub(crate) fn new(disk: &dyn Disk, path: &Path, bytes: u64, floor_bytes: u64) -> io::Result<Self> {
         // ORDER: read the claims first. One that ends meanwhile is then counted twice, and never not at all.
-        let claimed_bytes = CLAIMED_BYTES.fetch_add(bytes, Ordering::SeqCst) + bytes;
+        let other_bytes = CLAIMED_BYTES.fetch_add(bytes, Ordering::SeqCst);
+        let claimed_bytes = bytes + if COUNTS_OTHER_CLAIMS.get() { other_bytes } else { 0 };
         let mut claim = Self { bytes, spare_bytes: 0 };
         // The allocation decides if the free space is unknown.
         let free_bytes = disk.free_space(path).unwrap_or(u64::MAX);
@@ -267,6 +278,7 @@ mod tests {
     fn only_partition_files_stop_at_the_floor() {
         const FLOOR: u64 = 64 << 20;
         const STEP: u64 = 1 << 20;
+        ignore_claims_of_other_threads();
         let inner = SimDisk::new(1);
         let disk = FlooredDisk::new(Arc::new(inner.clone()), Path::new("/d"), "exempt", FLOOR);
         let set_free_bytes = |bytes| {
@@ -286,8 +298,7 @@ mod tests {
         while file.allocate(len, STEP).is_ok() {
             len += STEP;
         }
-        // The claims of other tests count too.
-        assert!((35 * STEP..=40 * STEP).contains(&len), "{len} bytes were allocated");
+        assert_eq!(len, 40 * STEP);
 
         set_free_bytes(FLOOR / 3);
         assert!(is_denied(file.allocate(len, STEP)) && is_denied(file.allocate_behind_end(len, STEP)));

@@ -36,7 +36,7 @@ pub use aligned::{AlignedBuffer, BLOCK_BYTES};
 pub(crate) use file_id::file_replaced_error;
 pub use file_id::{FileId, check_still_linked};
 #[doc(hidden)]
-pub use floor::FlooredDisk;
+pub use floor::{FlooredDisk, ignore_claims_of_other_threads};
 pub use origins::backing_file_of;
 pub use os::OsDisk;
 pub(crate) use pinned::PinnedDirectory;

@@ -498,6 +498,8 @@ fn entry_info(kind: FrameKind, group: RaftGroupId, commit: RaftIndex, entry: &Lo
 }
 
 #[cfg(test)]
+mod floor_tests;
+#[cfg(test)]
 pub(crate) mod rig;
 #[cfg(test)]
 mod tests;

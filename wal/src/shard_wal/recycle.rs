@@ -114,7 +114,7 @@ impl ShardWal {
         let Some((full_segment_count, until_ms)) = self.passes.pause else { return true };
         self.write_load.floor_bytes == 0
             || self.segments.live_count() - 1 > full_segment_count
-            || self.write_load.window_start_ms >= until_ms
+            || self.write_load.now_ms >= until_ms
     }
 
     /// Records the release of a segment.
@@ -132,7 +132,7 @@ impl ShardWal {
             end: None,
             entry_bytes: 0,
             left_count: (count > 0 && !is_futile).then_some(count),
-            pause: is_futile.then_some((count, self.write_load.window_start_ms + PAUSE_MS)),
+            pause: is_futile.then_some((count, self.write_load.now_ms + PAUSE_MS)),
         };
     }
 

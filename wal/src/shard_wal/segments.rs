@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use super::preparation::{SegmentPreparation, WalJob};
+use super::sizing::MetadataRequest;
 use super::{ShardWal, WalConfig, WalError, slot_path};
 use crate::disk::floor::is_below_floor;
 use crate::frame::{BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER_BYTES, padded_write_len};
+use crate::planted::InternalBug;
 use crate::types::WalSeq;
 
 /// A segment: one use of a slot.
@@ -319,14 +321,17 @@ impl ShardWal {
         // If the disk has no space for this segment, the caller that requested it asks again.
         let has_waiter = self.segments.requested_len.take().is_some();
         let segment = Segment { sequence, slot: free.slot, len };
+        let frees_space = self.has_retired_space();
         let retired = std::mem::take(&mut self.segments.retired);
         let mut in_progress = SegmentPreparation::new(segment, free, retired, self.free_bytes_ahead());
         in_progress.has_waiter = has_waiter;
-        // The one short segment that a quiet WAL needs in order to continue is never denied.
-        let is_needed = len <= self.short_segment_len() && newest.sequence <= self.open_write.sequence;
+        // The one short segment that a quiet WAL needs in order to continue is never denied, nor is one that frees space.
+        let is_needed =
+            len <= self.short_segment_len() && (newest.sequence <= self.open_write.sequence || frees_space);
         let is_growth = !is_needed && len > free.filled_len.unwrap_or(0);
-        if is_growth && sequence > self.open_write.sequence {
-            in_progress.floor_bytes = self.write_load.floor_for(has_waiter);
+        let floor_bytes = self.write_load.take_floor(len, has_waiter);
+        if is_growth && sequence > self.open_write.sequence && !InternalBug::WalFloorIgnored.is_planted() {
+            in_progress.floor_bytes = floor_bytes;
         }
         self.segments.preparing = Some(in_progress);
         self.next_chunk_job()
@@ -389,14 +394,32 @@ impl ShardWal {
         self.write_load.floor_bytes == 0 || self.request_segment(segment_len_for(bytes + FRAME_HEADER_BYTES))
     }
 
-    /// Requests the segment for an entry of a coordinator or the controller, for which [`ShardWal::has_capacity`] is false. On a
+    /// Requests the segment for an entry of a coordinator, for which [`ShardWal::has_capacity`] is false. On a
     /// low disk, the WAL may not grow by itself. Internal.
     #[doc(hidden)]
     pub fn request_space_for_own_write(&mut self, bytes: usize) {
         let required_len = segment_len_for(bytes + FRAME_HEADER_BYTES) + self.reserve_bytes();
         let is_limited = self.write_load.is_disk_low && self.write_load.floor_bytes > 0;
-        if self.request_space_for(bytes) && is_limited && required_len > self.short_segment_len() {
+        if self.request_space_for(bytes) && is_limited && required_len > self.config.first_segment_bytes {
             self.request_segment(required_len);
+        }
+    }
+
+    /// Like [`ShardWal::request_space_for_own_write`], for a change of the metadata. If the floor has denied its segment, it
+    /// may use most of the floor, because the deletion of a topic would wait behind it. Internal.
+    #[doc(hidden)]
+    pub fn request_space_for_metadata(&mut self, bytes: usize) {
+        let required_len = segment_len_for(bytes + FRAME_HEADER_BYTES) + self.reserve_bytes();
+        let load = &self.write_load;
+        if !load.is_request_denied
+            || load.metadata_request == MetadataRequest::Started
+            || required_len <= self.config.first_segment_bytes
+        {
+            return self.request_space_for_own_write(bytes);
+        }
+        self.segments.request_len(required_len, self.open_write.sequence);
+        if self.segments.requested_len.is_some() {
+            self.write_load.metadata_request = MetadataRequest::Waiting;
         }
     }
 
@@ -409,8 +432,14 @@ impl ShardWal {
                 && self.segments.request_len(required_len, open_write.sequence))
     }
 
+    /// Whether a request was denied, and a short segment would free more than it takes, by removing the retired ones.
+    fn has_retired_space(&self) -> bool {
+        let retired_bytes = || self.segments.retired.iter().map(|segment| segment.len).sum::<u64>();
+        self.write_load.is_request_denied && retired_bytes() > 2 * self.short_segment_len()
+    }
+
     fn needs_new_segment(&self) -> bool {
-        if self.segments.requested_len.is_some() {
+        if self.segments.requested_len.is_some() || self.has_retired_space() {
             return true;
         }
         let open_write = &self.open_write;

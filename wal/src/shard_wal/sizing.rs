@@ -18,6 +18,18 @@ const LIVE_SEGMENT_BYTES: u64 = BLOCK as u64;
 /// Length of the window over which the write rate is measured.
 const WINDOW_MS: u64 = 1_000;
 
+/// The segment of a large metadata change must leave 1/N of the floor.
+const METADATA_FLOOR_DIVISOR: u64 = 4;
+
+/// The request of a metadata change for a segment that the floor has denied. There is one attempt after each denial.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum MetadataRequest {
+    #[default]
+    None,
+    Waiting,
+    Started,
+}
+
 /// The write load of a WAL, and whether its disk is low on space.
 #[derive(Debug, Default)]
 pub(super) struct WriteLoad {
@@ -30,8 +42,10 @@ pub(super) struct WriteLoad {
     quiet_until_ms: u64,
     /// Whether a request was waiting for the segment whose denial has set `quiet_until_ms`, until that time.
     pub(super) is_request_denied: bool,
-    /// The time of the last update, to within [`WINDOW_MS`].
-    pub(super) window_start_ms: u64,
+    pub(super) metadata_request: MetadataRequest,
+    /// The time of the last update.
+    pub(super) now_ms: u64,
+    window_start_ms: u64,
     /// Number of bytes written since `window_start_ms`.
     pub(super) window_bytes: u64,
 }
@@ -42,13 +56,24 @@ impl WriteLoad {
         Self { is_busy: config.busy_bytes == 0 || segment_len == config.segment_bytes, ..Self::default() }
     }
 
-    /// Returns the free space that a new segment must leave.
-    pub(super) fn floor_for(&self, has_waiter: bool) -> u64 {
+    /// Returns the free space that the segment of `len` bytes whose preparation begins must leave.
+    pub(super) fn take_floor(&mut self, len: u64, has_waiter: bool) -> u64 {
+        if self.metadata_request == MetadataRequest::Waiting {
+            self.metadata_request = MetadataRequest::Started;
+            if has_waiter {
+                // The change is written again with its commit, to the metadata log's file, and in an image.
+                return self.floor_bytes.min(self.floor_bytes / METADATA_FLOOR_DIVISOR + 3 * len);
+            }
+        }
         self.floor_bytes.max(if has_waiter { 0 } else { self.optional_floor_bytes })
     }
 
     pub(super) fn update(&mut self, config: &WalConfig, now_ms: u64, has_waiter: bool) {
+        self.now_ms = now_ms;
         self.is_request_denied &= now_ms < self.quiet_until_ms;
+        if !self.is_request_denied && self.metadata_request == MetadataRequest::Started {
+            self.metadata_request = MetadataRequest::None;
+        }
         self.is_busy |=
             now_ms >= self.quiet_until_ms && (has_waiter || self.window_bytes >= config.busy_bytes);
         if now_ms >= self.window_start_ms + WINDOW_MS {

@@ -57,7 +57,7 @@ limits! {
         "a coordinator's change is too large for one batch and is written as several batches; a failover \
          between them would apply only a part of the change",
     MetadataChange "metadata_change"
-        "rejected a metadata change that exceeds the size limit of one batch; split the request",
+        "rejected a metadata change that exceeds the size limit, which is lower while a disk is full; split the request",
     MetadataSize "metadata_size"
         "rejected a metadata change because the cluster metadata has reached its size limit; delete unused \
          topics, configs, ACLs, users or quotas",

@@ -31,7 +31,7 @@ impl ControllerHost {
     /// The limit that these commands would exceed, if any.
     pub(super) fn exceeded_limit(&mut self, context: &ShardContext, commands: &[Command]) -> Option<Limit> {
         let bytes = encoded_bytes(commands);
-        if bytes > CHANGE_BYTES_MAX {
+        if bytes > change_bytes_max(context) {
             return Some(Limit::MetadataChange);
         }
         if !commands.iter().any(grows_metadata) {
@@ -69,6 +69,15 @@ impl ControllerHost {
             }
             _ => {}
         }
+    }
+}
+
+/// Every node writes up to four copies of a change, and no follower can reject it. So it must be small beside the reserve of
+/// a full disk, or the deletions that follow it would find no space.
+fn change_bytes_max(context: &ShardContext) -> u64 {
+    match context.is_any_disk_low() {
+        true => (context.limits.disk_reserve_bytes / 128).clamp(1 << 20, CHANGE_BYTES_MAX),
+        false => CHANGE_BYTES_MAX,
     }
 }
 

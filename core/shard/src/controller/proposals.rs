@@ -187,7 +187,7 @@ impl ControllerHost {
         };
         if !context.has_capacity_for_plan(data.len() as u64) {
             // All later changes would wait behind one that exceeds the WAL's segments.
-            context.wal.request_space_for_own_write(data.len());
+            context.wal.request_space_for_metadata(data.len());
             return false;
         }
         let offset = context.driver.log_end_offset(group).unwrap_or_default();
