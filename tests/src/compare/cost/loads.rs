@@ -183,6 +183,8 @@ fn compaction(nodes: &Nodes, plan: &CostPlan) -> Counters {
             "-t t --client native -c 4000 -s 100 --key-pattern sequential -w 0s -n {keys} -d 1h"
         ));
     }
+    // The WAL still grows for that load.
+    std::thread::sleep(SETTLING_TIME);
     cost_of(nodes, || {
         alter(&mut nodes.connect(), "t", &[("cleanup.policy", "compact")]);
         let (mut read_bytes, mut changed_at) = (0.0, Instant::now());
