@@ -117,13 +117,14 @@ impl RunPlan {
         }
     }
 
-    /// Adds what lets shards share work, for some seeds of any mode. As with [`Self::with_services`], the known seeds stay valid.
+    /// Adds what lets shards share work and disk space, for some seeds of any mode. As with [`Self::with_services`], the known seeds stay valid.
     #[must_use]
     pub fn with_shared_work(self) -> Self {
         Self {
             has_shared_wal: self.seed % 11 < 5,
             has_handovers: self.seed % 13 < 9,
             has_scheduler: self.seed % 17 < 9,
+            has_wal_floor: self.seed % 19 < 14,
             ..self
         }
     }

@@ -179,6 +179,8 @@ pub struct RunPlan {
     pub has_shared_wal: bool,
     /// Whether jobs wait for the scheduler of background I/O.
     pub has_scheduler: bool,
+    /// Whether growing WALs leave a part of the disk reserve, if there is one.
+    pub has_wal_floor: bool,
     /// With `groups`: use a streams group instead of the consumer group.
     pub has_streams_group: bool,
     /// With `groups`: some members of the consumer group use the classic protocol. Not combined with
@@ -246,6 +248,7 @@ impl RunPlan {
             has_handovers: false,
             has_shared_wal: false,
             has_scheduler: false,
+            has_wal_floor: false,
             has_streams_group: false,
             has_classic_members: false,
             crash_at_steps: None,

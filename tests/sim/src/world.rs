@@ -197,6 +197,7 @@ pub fn run(plan: &RunPlan) -> Result<Report, String> {
         _ => None,
     };
     plant(bug);
+    chronik_wal::disk::ignore_claims_of_other_threads();
     if let Some(PlantedBug::Internal(bug)) = plan.planted_bug {
         InternalBug::plant(Some(bug));
     }
@@ -230,6 +231,10 @@ impl World {
             limits.disk_reserve_bytes =
                 if plan.incident == Some(Incident::FullDisks) { RESERVE_BYTES } else { 256 << 10 };
             (wal.first_segment_bytes, wal.busy_bytes) = (32 << 10, 64 << rng.random_range(10..16));
+            if plan.has_wal_floor && plan.incident == Some(Incident::FullDisks) {
+                // As on a node with many shards, the growing WALs could take the whole reserve.
+                (wal.segment_bytes, wal.wal_max_bytes) = (RESERVE_BYTES, 6 * RESERVE_BYTES);
+            }
         }
         if plan.caching.is_some() {
             wal.cache_bytes = 4096 << rng.random_range(1..5);

@@ -241,6 +241,15 @@ fn planted_bugs_of_incidents_are_found() {
     }
 }
 
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_the_wal_floor_are_found() {
+    assert_planted_bug_is_detected(PlantedBug::Internal(InternalBug::WalFloorIgnored), 0, |seed| RunPlan {
+        has_wal_floor: true,
+        ..RunPlan::with_incident(seed, Incident::FullDisks)
+    });
+}
+
 /// Bugs that destroy or hide the last copy of records after an operator's mistake.
 #[test]
 #[ignore = "slow: run tests/run-ignored"]

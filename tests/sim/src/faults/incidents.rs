@@ -107,6 +107,7 @@ impl World {
         if self.plan.incident != Some(Incident::FullDisks) {
             return Ok(true);
         }
+        self.check_space_for_restarts()?;
         let (now_us, (timeout_us, retry_interval_us)) = (self.now_us(), DELETION_TIMEOUT_AND_RETRY_US);
         let topic_partitions = self.topic_partitions();
         let (first_us, last_us) = *self.incident.deletion_requested_us.get_or_insert((now_us, 0));
@@ -125,6 +126,20 @@ impl World {
             Some(reason) if now_us > first_us + timeout_us => Err(reason),
             pending => Ok(pending.is_none()),
         }
+    }
+
+    /// A node whose WALs have taken the last free space could not start again.
+    fn check_space_for_restarts(&self) -> Result<(), String> {
+        for node in self.nodes.iter().filter(|_| self.plan.has_wal_floor) {
+            let (free_bytes, grown_bytes) = (node.free_bytes(), node.free_bytes_after_wal_growth);
+            if free_bytes < RESERVE_BYTES / 32 || grown_bytes < RESERVE_BYTES / 4 {
+                return Err(format!(
+                    "node {} has used its disk reserve: {free_bytes} bytes are free, and a growing WAL left {grown_bytes}",
+                    node.number
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn replica_with_deleted_records(&self) -> Option<String> {

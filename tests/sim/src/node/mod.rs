@@ -24,7 +24,7 @@ use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::state::{Broker, Change};
 use chronik_core_shard::message::{Call, PeerMessage, PeerOut, Reply, Request};
 use chronik_core_shard::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
-use chronik_wal::disk::SimDisk;
+use chronik_wal::disk::{Disk, SimDisk};
 use chronik_wal::identity::{Identity, shard_of};
 use chronik_wal::partition::JobClass;
 use chronik_wal::shard_wal::{WalConfig, WalWrite};
@@ -60,6 +60,9 @@ const HUNG_RETRY_US: u64 = 500_000;
 
 /// Maximum time before an idle shard checks its timers, as in the pump.
 const IDLE_WAIT_MS: u64 = 1_000;
+
+/// A WAL segment of this length is longer than any entry needs.
+const LONG_SEGMENT_BYTES: u64 = 96 << 10;
 
 /// Lowest mailbox sender ID that denotes a peer connection. Lower IDs denote shards.
 const FIRST_PEER_SENDER_ID: usize = 1 << 16;
@@ -149,8 +152,11 @@ pub struct Node {
     pub read_cache_hit_bytes: u64,
     /// Number of times that a job has waited for the scheduler.
     pub scheduler_waits: u64,
+    /// The least free space that a new long WAL segment has left.
+    pub free_bytes_after_wal_growth: u64,
     /// When a shard last had memory that partitions without a quorum pin.
     pub pinned_memory_at_us: Option<u64>,
+    has_wal_floor: bool,
     has_scheduler: bool,
     scheduler: Option<Scheduler>,
     has_shared_wal: bool,
@@ -221,7 +227,9 @@ impl Node {
             has_shared_wal: plan.has_shared_wal,
             shared_wal: None,
             scheduler_waits: 0,
+            free_bytes_after_wal_growth: u64::MAX,
             pinned_memory_at_us: None,
+            has_wal_floor: plan.has_wal_floor,
             has_scheduler: plan.has_scheduler,
             scheduler: None,
             summaries_compared: 0,
@@ -266,6 +274,12 @@ impl Node {
     #[must_use]
     pub fn is_up(&self) -> bool {
         !self.shards.is_empty()
+    }
+
+    /// Returns the free space of the node's disk.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        self.disk.free_space(Path::new(DATA_DIR)).unwrap_or(u64::MAX)
     }
 
     /// Returns the node ID.
@@ -347,7 +361,11 @@ impl Node {
         }
         self.identity = Some(identity);
         self.snapshot = Some(snapshot);
-        for (number, shard) in opened.into_iter().enumerate() {
+        for (number, mut shard) in opened.into_iter().enumerate() {
+            if self.has_wal_floor {
+                shard.set_initial_free_space(self.free_bytes());
+                shard.set_wal_floor(self.limits.disk_reserve_bytes / 4, true);
+            }
             let (inbox, jobs) = (VecDeque::new(), VecDeque::new());
             let recovered_bytes = shard.tail_bytes();
             let consumer = self
@@ -502,7 +520,14 @@ impl Node {
             NodeEvent::SharedWalWrite => self.write_shared_wal(rng, node_outputs),
             NodeEvent::RunJob(shard, id, job) => {
                 let disk = self.node_disk();
+                let free_bytes = matches!(job, Job::Wal(_)).then(|| self.free_bytes());
                 let (class, done) = (job.class(), job.run(&disk));
+                if free_bytes
+                    .is_some_and(|before| before.saturating_sub(self.free_bytes()) >= LONG_SEGMENT_BYTES)
+                {
+                    self.free_bytes_after_wal_growth =
+                        self.free_bytes_after_wal_growth.min(self.free_bytes());
+                }
                 if self.disk.has_crashed() {
                     return node_outputs.push(NodeOutput::Exited(
                         "the machine crashed during a helper thread's job".to_owned(),
