@@ -66,8 +66,10 @@ impl World {
         }
         let node = self.incident.node;
         match (incident, self.clients.operations / quarter, self.clients.operations % quarter) {
-            (Incident::FullDisks, 1, 0) => self.fill_disk(node, RESERVE_BYTES / 4 + (40 << 10)),
-            (Incident::FullDisks, 2, 0) => self.fill_disk((node + 1) % self.plan.nodes, RESERVE_BYTES / 2),
+            (Incident::FullDisks, 1, 0) => self.fill_disk(node, RESERVE_BYTES * 3 / 8 + (40 << 10)),
+            (Incident::FullDisks, 2, 0) => {
+                self.fill_disk((node + 1) % self.plan.nodes, RESERVE_BYTES * 5 / 8)
+            }
             // Produce more than the second disk has space for. The leaders must stop accepting records in
             // time.
             (Incident::FullDisks, 2, _) => (0..4).for_each(|_| self.produce_non_idempotent()),
@@ -88,7 +90,11 @@ impl World {
     }
 
     fn restore(&mut self, node: usize) {
-        let Some(backup) = self.incident.backup.take() else { return };
+        // A partition that is still getting its third replica would lose its majority with this disk.
+        let Some(backup) = self.incident.backup.take().filter(|_| self.incomplete_membership().is_none())
+        else {
+            return;
+        };
         self.count("disk restored");
         self.terminate_process(node, true);
         self.nodes[node].disk = backup;
