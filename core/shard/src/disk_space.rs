@@ -5,7 +5,8 @@
 //! |---|---|
 //! | more than the reserve | accepts records; the space above the reserve is divided equally among the shards |
 //! | less than the reserve | rejects produce requests and reports `DiskLow` to the other nodes, but still replicates from leaders |
-//! | less than a quarter of the reserve | as a follower, accepts only entries that are not batches; coordinators append nothing |
+//! | less than 3/8 of the reserve | as a follower, accepts only the batches of coordinators, and entries that are not batches |
+//! | less than a quarter of the reserve | coordinators append nothing, and their followers accept no batches |
 //!
 //! A leader rejects produce requests for a partition if it cannot reach a quorum without a follower that is
 //! low on space. The leader's uncommitted bytes are limited to a fraction of the reserve. They therefore fit
@@ -15,16 +16,18 @@
 //!
 //! A reserve of zero disables all of this.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core_metadata::names::is_internal;
 use chronik_net_codec::peer_protocol::DISK_SPACE_FROM;
+use chronik_raft::eraftpb::Message;
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId};
 
 use super::context::ShardContext;
 use super::fitness::Impairment;
 use super::message::PeerMessage;
-use super::{Event, Job, JobOwner, Shard};
+use super::{Event, Job, JobOwner, Partition, Shard};
 
 /// Interval of free space measurements on shard 0, and on a shard that is writing or is low on space.
 const MEASURE_EVERY_MS: u64 = 1_000;
@@ -35,6 +38,12 @@ const FAST_MEASURE_EVERY_MS: u64 = 20;
 
 /// Time for which leaders stay paused after a large entry has found no space.
 const RESEND_PAUSE_MS: u64 = 200;
+
+/// The same for an entry that will not fit until space is freed.
+const LASTING_RESEND_PAUSE_MS: u64 = 1_000;
+
+/// Disk space for the directory of a partition and the first block of each of its files.
+const NEW_FILES_BYTES: u64 = 24 << 10;
 
 /// A node counts as low on space for this long after its last report.
 const REPORT_TTL_MS: u64 = 2_500;
@@ -54,10 +63,24 @@ pub(super) struct DiskSpace {
     /// Whether free space was near the reserve at startup, and has not been measured since.
     is_suspect: bool,
     is_low: bool,
+    /// Whether the shard's part of the space above the reserve was several times its memory budget.
+    is_plentiful: bool,
+    /// The largest batch or append since the shard last had nothing to write, while space is not plentiful.
+    largest_accepted_bytes: u64,
+    /// Whether a batch has found no space since the last measurement.
+    has_denied_batch: bool,
+    /// The index of the uncommitted entry that each follower has last left to the other replicas, for lack of space.
+    deferred_entries: BTreeMap<RaftGroupId, u64>,
+    /// The coordinators' partitions whose leaders may be paused. They may resume before the others.
+    pub(super) paused_coordinators: BTreeSet<RaftGroupId>,
+    /// Whether the growth of files stops at floors within the reserve, as on every node with a reserve.
+    has_floors: bool,
     /// Whether the WAL is on the same disk, and has a floor.
     limits_wal: bool,
     /// Paused leaders are not resumed before this time, because they would resend an entry that does not fit.
     pub(super) resume_after_ms: u64,
+    /// The same for the leaders of the coordinators' partitions.
+    pub(super) resume_coordinators_after_ms: u64,
     /// Other nodes that are low on space, and the time of their last report.
     low_nodes: BTreeMap<NodeId, u64>,
     /// When each other node last connected.
@@ -85,6 +108,10 @@ impl DiskSpace {
     }
 }
 
+fn has_no_files(partition: &Partition) -> bool {
+    partition.files.written().index == RaftIndex(0)
+}
+
 impl Shard {
     /// Keeps the WAL from adding a full-size segment before the first measurement, if the disk is near its reserve. All
     /// shards would do so at once. Call this before the first step. Internal.
@@ -100,6 +127,7 @@ impl Shard {
     #[doc(hidden)]
     pub fn set_wal_floor(&mut self, bytes: u64, is_on_data_disk: bool) {
         self.context.wal.set_free_space_floor(bytes);
+        self.context.disk_space.has_floors = bytes > 0;
         self.context.disk_space.limits_wal = is_on_data_disk && bytes > 0;
         self.context.limit_wal_growth();
     }
@@ -134,9 +162,20 @@ impl ShardContext {
     /// Returns this shard's part of the free space above `floor_bytes`, minus the bytes that the shard has
     /// yet to write.
     fn space_above(&self, floor_bytes: u64) -> u64 {
+        let pending_bytes = self.disk_space.unwritten_bytes + self.disk_space.accepted_bytes;
+        self.share_above(floor_bytes).saturating_sub(pending_bytes)
+    }
+
+    /// Returns this shard's part of the free space above `floor_bytes`.
+    fn share_above(&self, floor_bytes: u64) -> u64 {
         let Some(free_bytes) = self.disk_space.free_bytes else { return u64::MAX };
-        let share = free_bytes.saturating_sub(floor_bytes) / u64::from(self.shard_count);
-        share.saturating_sub(self.disk_space.unwritten_bytes + self.disk_space.accepted_bytes)
+        free_bytes.saturating_sub(floor_bytes) / u64::from(self.shard_count)
+    }
+
+    /// Followers stop before coordinators do, because a group's commits may need two nodes on which producers depend only one
+    /// at a time.
+    fn follower_floor_bytes(&self) -> u64 {
+        self.limits.disk_reserve_bytes / 8 * 3
     }
 
     /// Bytes of disk space that this shard may use for new records and preallocation.
@@ -144,32 +183,100 @@ impl ShardContext {
         self.space_above(self.limits.disk_reserve_bytes)
     }
 
-    /// Bytes of batches that this shard may accept from leaders.
+    /// Bytes of the batches of producers that this shard may accept from leaders.
     pub(super) fn follower_space_bytes(&self) -> u64 {
+        self.space_above(self.follower_floor_bytes())
+    }
+
+    /// Bytes that this shard may use for the records of coordinators, in either role.
+    pub(super) fn coordinator_space_bytes(&self) -> u64 {
         self.space_above(self.limits.disk_reserve_bytes / 4)
+    }
+
+    /// Whether a Raft group holds the records of a coordinator.
+    pub(super) fn is_coordinator_group(&self, group: RaftGroupId) -> bool {
+        self.partitions.get(&group).is_some_and(|partition| is_internal(&partition.name.topic))
+    }
+
+    /// Counts the entries that a Raft group has accepted, and the files that the first of them need.
+    pub(super) fn record_accepted_by(&mut self, group: RaftGroupId, bytes: u64) {
+        self.disk_space.record_accepted(bytes);
+        // With plenty of space, the next measurement is soon enough.
+        if !self.disk_space.has_floors || self.disk_space.is_plentiful || bytes == 0 {
+            return;
+        }
+        let is_first = |partition: &Partition| partition.unwritten_bytes == 0 && has_no_files(partition);
+        if self.partitions.get(&group).is_some_and(is_first) {
+            self.disk_space.record_accepted(NEW_FILES_BYTES);
+        }
+        self.disk_space.largest_accepted_bytes = self.disk_space.largest_accepted_bytes.max(bytes);
+        self.limit_wal_growth();
     }
 
     /// Whether a coordinator or WAL recycling may write `bytes` bytes. Both may want to rewrite much right after a start.
     pub(super) fn has_space_for_own_writes(&self, bytes: u64) -> bool {
-        !self.disk_space.is_suspect && bytes <= self.follower_space_bytes()
+        !self.disk_space.is_suspect && bytes <= self.coordinator_space_bytes()
     }
 
-    /// Whether a follower may accept an entry that may exceed this shard's part of the free space. All shards could do so at
-    /// once, so it must first get a WAL segment, which the WAL's floor may deny.
-    pub(super) fn has_space_for_one_entry(&mut self, bytes: usize) -> bool {
-        let has_space =
-            bytes as u64 <= self.follower_space_bytes() || self.wal.request_space_above_floor(bytes);
-        if !has_space {
-            self.disk_space.resume_after_ms = self.now.mono_ms + RESEND_PAUSE_MS;
+    /// Whether a follower may accept an entry of `bytes`, which exceeds this shard's part of the free space. All shards could do
+    /// so at once, so the partition must need it: its ISR is small, or the entry is offered again and still uncommitted. It must also get a WAL segment,
+    /// which the WAL's floor may deny.
+    pub(super) fn may_exceed_space(&mut self, group: RaftGroupId, message: &Message, bytes: usize) -> bool {
+        let index = message.entries.first().map_or(0, |entry| entry.index);
+        let is_committed = index <= message.commit;
+        let is_needed = !self.disk_space.has_floors
+            || self.is_coordinator_group(group)
+            || self.is_isr_too_small_without_this_node(group)
+            || (!is_committed && self.disk_space.deferred_entries.insert(group, index) == Some(index));
+        if is_needed && self.wal.request_space_above_floor(bytes) {
+            return true;
         }
-        has_space
+        let is_lasting =
+            !is_needed && is_committed && bytes as u64 > self.share_above(self.follower_floor_bytes());
+        let (space, now_ms) = (&mut self.disk_space, self.now.mono_ms);
+        let until_ms = now_ms + if is_lasting { LASTING_RESEND_PAUSE_MS } else { RESEND_PAUSE_MS };
+        if space.resume_after_ms <= now_ms || until_ms < space.resume_after_ms {
+            space.resume_after_ms = until_ms;
+        }
+        if is_needed {
+            space.resume_coordinators_after_ms = until_ms;
+        }
+        space.has_denied_batch = true;
+        false
+    }
+
+    fn is_isr_too_small_without_this_node(&self, group: RaftGroupId) -> bool {
+        let needed = (self.voter_count(group) / 2 + 1).max(self.required_in_sync(group));
+        let is_other = |node: &&NodeId| **node != self.node && self.nodes_up.contains(node);
+        self.partition_view(group).is_some_and(|view| view.in_sync.iter().filter(is_other).count() < needed)
+    }
+
+    /// Returns whether a produced batch fits, or `None` while it must wait for earlier writes. Every shard could accept such a
+    /// batch at once, for its WAL and for its file, and must still leave half of the reserve.
+    pub(super) fn has_space_for_batch(&mut self, group: RaftGroupId, bytes: u64) -> Option<bool> {
+        let floor_bytes = self.limits.disk_reserve_bytes / 2;
+        if !self.disk_space.has_floors
+            || 2 * bytes <= self.space_above(floor_bytes)
+            || self.leader_partition(group).is_err()
+        {
+            return Some(true);
+        }
+        self.disk_space.has_denied_batch = true;
+        let is_recent =
+            self.disk_space.measured_at_ms.is_some_and(|at_ms| self.now.mono_ms <= at_ms + MEASURE_EVERY_MS);
+        let share = self.share_above(floor_bytes).saturating_sub(self.memory.stalled_uncommitted_bytes);
+        // The margin ends the wait although small writes keep coming.
+        (is_recent && 2 * bytes + bytes / 4 > share).then_some(false)
     }
 
     /// Keeps the WAL from taking the space that coordinators and accepted records need. Deleting records would not free it.
     /// Followers continue below the reserve, so their WALs may then use half of it.
     fn limit_wal_growth(&mut self) {
         let (space, reserve_bytes) = (&self.disk_space, self.limits.disk_reserve_bytes);
-        let unwritten_bytes = (space.unwritten_bytes * u64::from(self.shard_count)).min(reserve_bytes);
+        // The other shards probably have as many bytes pending. The limit keeps a single busy shard from stopping its own WAL.
+        let pending_bytes_max = self.reserve_share().max(4 * space.largest_accepted_bytes);
+        let pending_bytes = space.unwritten_bytes + space.accepted_bytes + space.largest_accepted_bytes;
+        let unwritten_bytes = pending_bytes.min(pending_bytes_max) * u64::from(self.shard_count);
         let kept_bytes = if space.is_low { reserve_bytes / 2 } else { reserve_bytes };
         if space.limits_wal {
             self.wal.set_optional_growth_floor(kept_bytes.saturating_add(unwritten_bytes));
@@ -222,7 +329,7 @@ impl ShardContext {
         else {
             return Some(0);
         };
-        if !space.is_low && self.usable_space_bytes() == 0 {
+        if !space.is_low && (space.has_denied_batch || self.usable_space_bytes() == 0) {
             return Some(at_ms + FAST_MEASURE_EVERY_MS);
         }
         // The WAL's floor follows from the last measurement, which may be old on an idle shard.
@@ -252,7 +359,7 @@ impl ShardContext {
         if self.disk_space.free_bytes.is_some() && self.usable_space_bytes() > 4 * max_bytes {
             return max_bytes;
         }
-        let partition_bytes = |(group, partition): (&RaftGroupId, &super::Partition)| {
+        let partition_bytes = |(group, partition): (&RaftGroupId, &Partition)| {
             let unapplied = self.driver.tail(*group).into_iter().flat_map(|tail| {
                 tail.entries(
                     partition.applied.next().max(tail.first_index()),
@@ -260,7 +367,10 @@ impl ShardContext {
                     u64::MAX,
                 )
             });
-            partition.unwritten_bytes + unapplied.map(|entry| entry.data.len() as u64).sum::<u64>()
+            let bytes =
+                partition.unwritten_bytes + unapplied.map(|entry| entry.data.len() as u64).sum::<u64>();
+            let needs_files = self.disk_space.has_floors && bytes > 0 && has_no_files(partition);
+            bytes + if needs_files { NEW_FILES_BYTES } else { 0 }
         };
         self.partitions.iter().map(partition_bytes).sum()
     }
@@ -277,10 +387,16 @@ impl ShardContext {
         let is_low = free_bytes.is_some_and(|free_bytes| free_bytes <= reserve_bytes + reserve_bytes / 16);
         let has_changed = std::mem::replace(&mut self.disk_space.is_low, is_low) != is_low;
         self.disk_space.accepted_bytes -= accepted_before;
+        if self.disk_space.is_plentiful || self.disk_space.accepted_bytes + unwritten_bytes == 0 {
+            self.disk_space.largest_accepted_bytes = 0;
+        }
         (self.disk_space.free_bytes, self.disk_space.unwritten_bytes) = (free_bytes, unwritten_bytes);
         (self.disk_space.measured_at_ms, self.disk_space.is_suspect) = (Some(self.now.mono_ms), false);
         self.wal.set_disk_low(is_low);
         self.limit_wal_growth();
+        self.disk_space.is_plentiful = self.usable_space_bytes() > 4 * self.limits.tail_bytes_max;
+        self.disk_space.has_denied_batch = false;
+        self.disk_space.deferred_entries.retain(|group, _| self.partitions.contains_key(group));
         match (self.id.0, has_changed, is_low) {
             (0, true, true) => tracing::warn!(
                 free_bytes,

@@ -208,15 +208,15 @@ impl ShardContext {
         self.wal.disk_is_full() || self.memory.has_disk_full_error
     }
 
-    /// Returns how much of `requested_bytes` bytes this shard can accept from leaders on other nodes.
-    pub(super) fn follower_capacity(&self, requested_bytes: u64) -> MemoryCapacity {
+    /// Returns how much of `requested_bytes` bytes this shard can accept from leaders on other nodes, if they may use
+    /// `space` bytes of the disk.
+    pub(super) fn follower_capacity(&self, requested_bytes: u64, space: u64) -> MemoryCapacity {
         let (in_memory, budget) = (self.memory_bytes(), self.budget_bytes());
         let follower_bytes =
             in_memory - self.driver.leader_tail_bytes() as u64 - self.pending_produce_bytes();
         let follower_bytes = follower_bytes.saturating_sub(self.memory.pinned.follower);
         let free_bytes =
             budget.saturating_sub(in_memory).min(self.per_role_bytes_max().saturating_sub(follower_bytes));
-        let space = self.follower_space_bytes();
         let allowed = free_bytes.min(space).min(requested_bytes);
         let mut bytes = allowed;
         while bytes > 0 && !self.has_wal_space(bytes) {
@@ -248,11 +248,24 @@ impl ShardContext {
 
     /// Tells paused leaders to resume sending once enough of the budget is free.
     pub(super) fn resume_leaders(&mut self) {
-        if self.driver.has_backpressure() && self.now.mono_ms >= self.disk_space.resume_after_ms {
-            let requested_bytes = (self.unpinned_bytes() / RESUME_FRACTION).max(1);
-            let capacity = self.follower_capacity(requested_bytes);
-            if capacity.takes_one || capacity.bytes >= requested_bytes {
-                self.driver.clear_backpressure();
+        if !self.driver.has_backpressure() {
+            return;
+        }
+        let requested_bytes = (self.unpinned_bytes() / RESUME_FRACTION).max(1);
+        let may_resume = |space_bytes| {
+            let capacity = self.follower_capacity(requested_bytes, space_bytes);
+            capacity.takes_one || capacity.bytes >= requested_bytes
+        };
+        let (space, now_ms) = (&self.disk_space, self.now.mono_ms);
+        if now_ms >= space.resume_after_ms && may_resume(self.follower_space_bytes()) {
+            self.driver.clear_backpressure();
+            self.disk_space.paused_coordinators.clear();
+        } else if !space.paused_coordinators.is_empty()
+            && now_ms >= space.resume_coordinators_after_ms
+            && may_resume(self.coordinator_space_bytes())
+        {
+            for group in std::mem::take(&mut self.disk_space.paused_coordinators) {
+                self.driver.clear_backpressure_of(group);
             }
         }
     }

@@ -59,7 +59,7 @@ pub(super) fn default_reserve(disk_bytes: u64, shards: u16) -> u64 {
     }
 }
 
-/// Returns the free space that growing WALs always leave on their disk: as much as the records of followers leave. A separate WAL disk
+/// Returns the free space that growing WALs always leave on their disk: as much as the records of coordinators leave. A separate WAL disk
 /// may be much smaller than the disk for which the reserve was chosen.
 pub(super) fn wal_floor(reserve_bytes: u64, wal_disk_bytes: u64) -> u64 {
     (reserve_bytes / 4).min(wal_disk_bytes / 16)

@@ -124,6 +124,14 @@ impl Driver {
         }
     }
 
+    /// Like [`Driver::clear_backpressure`], for one group. Internal.
+    #[doc(hidden)]
+    pub fn clear_backpressure_of(&mut self, group: RaftGroupId) {
+        if let Some(slot) = self.slot_of(group).filter(|slot| self.backpressured_groups.remove(slot)) {
+            self.group_at(slot).is_out_of_memory = false;
+        }
+    }
+
     /// Returns the memory of the tails of groups that this node leads. It is part of [`Driver::tail_bytes`].
     #[must_use]
     pub fn leader_tail_bytes(&self) -> usize {

@@ -168,6 +168,35 @@ fn growing_wals_leave_space() {
     }
 }
 
+/// One batch for each shard exceeds the reserve, and most partitions have no files yet.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn large_batches_on_many_shards_leave_space_for_groups() {
+    let _machine = lock::machine_exclusive();
+    for (batch_bytes, space_mib) in [(900_000, [32, 100]), (10_000_000, [244, 900])] {
+        let Some(disk) = LoopDisk::mount(2_048) else { return };
+        let options = Options::default().shards(32).argument("--kafka-config=message.max.bytes=11000000");
+        let node = NearlyFull::start(disk, options, 200, space_mib);
+        let (mut connection, value) = (node.broker.connect(), batch(&[vec![7; batch_bytes]]));
+        let mut partitions = (0..200).cycle();
+        eventually("the disk is full", TIMEOUT, || {
+            let send = |partition| connection.send_produce("wide", partition, value.clone()).unwrap();
+            let sent = Vec::from_iter(partitions.by_ref().take(32).map(send));
+            let errors =
+                Vec::from_iter(sent.iter().map(|header| connection.produce_response(header).unwrap().error));
+            errors.iter().all(|error| *error == ErrorCode::KafkaStorageError)
+        });
+        std::thread::sleep(Duration::from_secs(4));
+        let free_mib = free_kib(&node.disk.path()) >> 10;
+        assert!(
+            free_mib > node.reserve_mib * 3 / 8,
+            "batches of {batch_bytes} bytes: {free_mib} MiB are free"
+        );
+        assert!(!node.broker.log().contains("no disk space for partition files"));
+        node.commit_offset();
+    }
+}
+
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
 fn offset_commits_leave_space() {
@@ -317,11 +346,59 @@ fn large_batches_leave_space_on_a_follower() {
     }
     for _ in 0..3 {
         let free_mib = free_kib(&disk.path()) >> 10;
-        assert!(free_mib >= 10, "{free_mib} MiB are free");
+        assert!(free_mib > 64, "{free_mib} MiB are free, and coordinators stop at 60 MiB");
         cluster.kill(1);
         cluster.restart(1);
         std::thread::sleep(Duration::from_secs(3));
     }
     std::fs::remove_file(filler).expect("the filler can be deleted");
     cluster.wait_in_sync("large", TIMEOUT);
+}
+
+/// Producers do not need the full node, so nothing stops them. The group needs it once another node is down.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn a_follower_that_producers_have_filled_still_replicates_offset_commits() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(2_048) else { return };
+    let options = cluster::Options::default().shards(&[4, 2, 2]).without_leader_rebalance();
+    let mut cluster = Cluster::start_with("full-commits", options.data_dir(1, &disk.path().join("d")));
+    cluster.run_command("topic create wide --partitions 8");
+    let commit_offsets = |cluster: &Cluster| {
+        for group in (0..12).map(|number| format!("group-{number}")) {
+            eventually("a commit succeeds", TIMEOUT, || {
+                [3, 1].iter().any(|node| {
+                    let mut connection = cluster.connect(*node);
+                    let find =
+                        FindCoordinatorRequest::default().with_key(StrBytes::from_string(group.clone()));
+                    let _: FindCoordinatorResponse =
+                        connection.request(ApiKey::FindCoordinator, 2, &find).unwrap();
+                    chronik_tests::web::commit_offset(&mut connection, &group, "wide", 0)
+                })
+            });
+        }
+    };
+    cluster.wait_in_sync("wide", FORMATION_TIMEOUT);
+    let _ = cluster.connect(2).request::<_, FindCoordinatorResponse>(
+        ApiKey::FindCoordinator,
+        2,
+        &FindCoordinatorRequest::default().with_key("group-0".into()),
+    );
+    cluster.wait_in_sync("__consumer_offsets", FORMATION_TIMEOUT);
+    let _filler = disk.fill(120 << 10);
+    let value = batch(&[vec![7; 64 << 10]]);
+    for partition in (0..8).cycle().take(1_600) {
+        eventually("another node accepts the batch", TIMEOUT, || {
+            let leader = cluster.leader("wide", partition);
+            leader != 1
+                && cluster.connect(leader).produce("wide", partition, value.clone()).unwrap().error
+                    == ErrorCode::None
+        });
+    }
+    // The follower has taken all the records that it can by then.
+    std::thread::sleep(Duration::from_secs(4));
+    let free_mib = free_kib(&disk.path()) >> 10;
+    assert!((75..110).contains(&free_mib), "{free_mib} MiB are free, and coordinators stop at 60 MiB");
+    cluster.kill(2);
+    commit_offsets(&cluster);
 }

@@ -226,8 +226,8 @@ fn a_tombstone_that_is_removed_early_is_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_incidents_are_found() {
     let bugs = [
-        (Bug::DiskLowIgnored, Incident::FullDisks, 50),
-        (Bug::LogStartNotShared, Incident::FullDisks, 22),
+        (Bug::DiskLowIgnored, Incident::FullDisks, 62),
+        (Bug::LogStartNotShared, Incident::FullDisks, 24),
         (Bug::OutdatedDataIgnored, Incident::Restore, 0),
     ];
     for (bug, incident, first) in bugs {

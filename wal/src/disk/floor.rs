@@ -127,8 +127,8 @@ impl Disk for FlooredDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let Floor { disk, data_dir, floor_bytes, .. } = &*self.0;
-        // New partitions stop first. Thousands of them would leave no space for coordinators, or for the records of the others.
-        let claim = || SpaceClaim::new(&**disk, data_dir, DIRECTORY_BYTES, 4 * floor_bytes);
+        // New partitions stop first, with the coordinators. Thousands of them would leave no space for the records of the others.
+        let claim = || SpaceClaim::new(&**disk, data_dir, DIRECTORY_BYTES, 2 * floor_bytes);
         let _claim = match self.0.applies_to(path).then(claim).transpose() {
             Err(error) if !self.exists(path)? => return Err(error),
             claim => claim,

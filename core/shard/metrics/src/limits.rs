@@ -83,7 +83,7 @@ limits! {
          was closed; check for slow consumers, or raise the node's memory setting",
     DiskSpace "disk_space"
         "rejected records because this node, or a follower that must acknowledge them, has reached its \
-         disk_reserve; delete records or topics, lower their retention, or add space",
+         disk_reserve or is too near it for a batch of this size; delete records or topics, lower their retention, or add space",
     QuotaEntities "quota_entities"
         "too many clients have quotas in use; additional clients share a single quota",
     MutationQuotas "mutation_quotas"

@@ -159,8 +159,12 @@ impl ClientRequests {
             }
             // Call `request_space_for` before `has_capacity`. If the batch is too large for a standard WAL segment,
             // that call starts the creation of a larger segment.
-            let lacks_space = context.lacks_space_for(item.group);
-            let has_capacity = !lacks_space
+            let has_space = match context.lacks_space_for(item.group) {
+                true => Some(false),
+                false => context.has_space_for_batch(item.group, item.records.len() as u64),
+            };
+            let lacks_space = has_space == Some(false);
+            let has_capacity = has_space == Some(true)
                 && context.wal.request_space_for(item.records.len())
                 && context.has_capacity(item.records.len() as u64)
                 // A batch for a partition that another node leads needs no disk space, because it is only
@@ -351,7 +355,7 @@ impl ClientRequests {
         match context.driver.propose(group, proposal) {
             Ok((index, term)) => {
                 context.memory.proposed_bytes += info.size_bytes as u64 + ENTRY_OVERHEAD_BYTES;
-                context.disk_space.record_accepted(info.size_bytes as u64);
+                context.record_accepted_by(group, info.size_bytes as u64);
                 if let Some(partition) = context.partitions.get_mut(&group) {
                     partition.producers.propose(&info, index, term);
                     partition.traffic_in.add(info.size_bytes, context.now.mono_ms);

@@ -31,7 +31,7 @@ impl ControllerHost {
     /// The limit that these commands would exceed, if any.
     pub(super) fn exceeded_limit(&mut self, context: &ShardContext, commands: &[Command]) -> Option<Limit> {
         let bytes = encoded_bytes(commands);
-        if bytes > change_bytes_max(context) {
+        if bytes > change_bytes_max(context, commands) {
             return Some(Limit::MetadataChange);
         }
         if !commands.iter().any(grows_metadata) {
@@ -73,9 +73,10 @@ impl ControllerHost {
 }
 
 /// Every node writes up to four copies of a change, and no follower can reject it. So it must be small beside the reserve of
-/// a full disk, or the deletions that follow it would find no space.
-fn change_bytes_max(context: &ShardContext) -> u64 {
-    match context.is_any_disk_low() {
+/// a full disk, or the deletions that follow it would find no space. The deletion of a single topic cannot be split.
+fn change_bytes_max(context: &ShardContext, commands: &[Command]) -> u64 {
+    let deletions = commands.iter().filter(|command| matches!(command, Command::DeleteTopic { .. }));
+    match context.is_any_disk_low() && deletions.count() != 1 {
         true => (context.limits.disk_reserve_bytes / 128).clamp(1 << 20, CHANGE_BYTES_MAX),
         false => CHANGE_BYTES_MAX,
     }

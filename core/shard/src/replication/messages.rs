@@ -81,13 +81,12 @@ impl Replication {
                 let throttled = self.try_accept_throttled_append(context, group, &message);
                 let capacity = match throttled {
                     Some(false) => MemoryCapacity { bytes: 0, takes_one: false },
-                    _ => capacity_for(context, &message),
+                    _ => capacity_for(context, group, &message),
                 };
                 let accepted_bytes_before = context.driver.received_entry_bytes();
                 let step_result = context.driver.step_with_memory_limit(peer, group, message, capacity);
-                context
-                    .disk_space
-                    .record_accepted((context.driver.received_entry_bytes() - accepted_bytes_before) as u64);
+                let accepted_bytes = context.driver.received_entry_bytes() - accepted_bytes_before;
+                context.record_accepted_by(group, accepted_bytes as u64);
                 if throttled.is_some() {
                     context.driver.throttle_leader(group, true);
                 }
@@ -118,7 +117,7 @@ impl Replication {
             context.memory.early_message_bytes -= oldest.map_or(0, |(_, _, message)| message_bytes(&message));
         }
         let bytes = message_bytes(&message);
-        if bytes > context.follower_capacity(bytes).bytes {
+        if bytes > context.follower_capacity(bytes, context.follower_space_bytes()).bytes {
             message.entries.clear();
         }
         context.memory.early_message_bytes += message_bytes(&message);
@@ -241,10 +240,18 @@ impl Replication {
 
 /// Returns how much of an append may be accepted. Entries that are not batches, such as those that move the
 /// log start, are accepted even if disk space is low.
-fn capacity_for(context: &mut ShardContext, message: &Message) -> MemoryCapacity {
-    let mut capacity = context.follower_capacity(message_bytes(message));
+fn capacity_for(context: &mut ShardContext, group: RaftGroupId, message: &Message) -> MemoryCapacity {
+    let bytes = message_bytes(message);
+    let mut space_bytes = context.follower_space_bytes();
+    let mut capacity = context.follower_capacity(bytes, space_bytes);
+    if capacity.bytes < bytes && context.is_coordinator_group(group) {
+        space_bytes = context.coordinator_space_bytes();
+        capacity = context.follower_capacity(bytes, space_bytes);
+        context.disk_space.paused_coordinators.extend((capacity.bytes < bytes).then_some(group));
+    }
     let largest_bytes = message.entries.iter().map(entry_bytes).max().unwrap_or(0);
-    capacity.takes_one = capacity.takes_one && context.has_space_for_one_entry(largest_bytes);
+    capacity.takes_one = capacity.takes_one
+        && (largest_bytes as u64 <= space_bytes || context.may_exceed_space(group, message, largest_bytes));
     if !context.disk_space.is_low() {
         return capacity;
     }
