@@ -135,6 +135,10 @@ impl DiskFile for NodeFile {
         if self.disk.skips_sync(&self.path) { Ok(()) } else { self.inner.fdatasync() }
     }
 
+    fn is_unused(&self) -> io::Result<bool> {
+        self.inner.is_unused()
+    }
+
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
         self.inner.map(len)
     }

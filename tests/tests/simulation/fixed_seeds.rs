@@ -32,6 +32,12 @@ fn a_rejection_beside_pinned_memory_is_expected() {
     }
 }
 
+/// In this run, a former leader's files are freed for its successor while a follower has yet to write their batches.
+#[test]
+fn batches_on_their_way_survive_the_replacement_of_their_replica() {
+    run(&RunPlan::reversed_moves(930_000).with_shared_work()).unwrap_or_else(|reason| panic!("{reason}"));
+}
+
 /// In this run, a follower forgets its silent leader, but cannot start an election yet.
 #[test]
 fn a_lost_leader_is_reported_without_an_election() {

@@ -154,7 +154,8 @@ fn free_prefix(disk: &dyn Disk, path: &Path, base: KafkaOffset, copied_end: Kafk
     while let Some((position, info)) = headers.next()?.filter(|(_, info)| info.next_offset() <= copied_end) {
         (end, next) = (position + info.size_bytes as u64, info.next_offset());
     }
-    if end <= block {
+    // Batches that the replaced replica has read may still be on their way to a follower or a consumer (rule 7).
+    if end <= block || !file.is_unused()? {
         return Ok(());
     }
     let mut head = FREED_PREFIX_MAGIC.to_vec();
@@ -164,4 +165,34 @@ fn free_prefix(disk: &dyn Disk, path: &Path, base: KafkaOffset, copied_end: Kafk
     destroy::overwrite(&*file, &head, 0, Reason::Rebuilt)?;
     file.fdatasync()?;
     destroy::punch_hole(&*file, block, end - block, Reason::Rebuilt)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch;
+    use crate::disk::SimDisk;
+    use crate::records::BatchBuilder;
+    use crate::types::Term;
+
+    #[test]
+    fn a_prefix_is_freed_only_once_its_file_has_no_reader() {
+        let mut contents = Vec::new();
+        for offset in 0..4 {
+            let mut builder = BatchBuilder::new();
+            builder.push(0, None, Some(&[7; 2 * BLOCK]));
+            let mut data = builder.build().unwrap();
+            batch::assign(&mut data, KafkaOffset(offset), Term(1).leader_epoch());
+            contents.extend_from_slice(&data);
+        }
+        let (disk, path) = (SimDisk::new(1), Path::new("/d/0.log"));
+        disk.put_file(path, contents.clone());
+        let mapping = disk.open(path, OpenMode::Read).unwrap().map(contents.len()).unwrap();
+        free_prefix(&disk, path, KafkaOffset(0), KafkaOffset(3)).unwrap();
+        assert!(mapping.bytes(0..contents.len()) == contents);
+
+        drop(mapping);
+        _ = free_prefix(&disk, path, KafkaOffset(0), KafkaOffset(3));
+        assert!(disk.contents(path).unwrap().starts_with(FREED_PREFIX_MAGIC));
+    }
 }

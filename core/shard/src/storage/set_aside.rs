@@ -21,7 +21,6 @@ struct TrackedReplacedDir {
     files: ReplacedReplicaDir,
     topic: Uuid,
     index: i32,
-    freed_below: KafkaOffset,
     /// The offset below which the successor lacks records that no user has deleted.
     missing_below: KafkaOffset,
     /// Whether the replacement is complete, and a job has looked for such records.
@@ -74,13 +73,11 @@ impl Storage {
         tracing::info!(path = %path.display(),
             "the files of a replaced replica are kept until the new replica is in sync"
         );
-        let (freed_below, missing_below) = Default::default();
         self.replaced_dirs.0.push(TrackedReplacedDir {
             files,
             topic,
             index,
-            freed_below,
-            missing_below,
+            missing_below: KafkaOffset(0),
             is_checked: false,
         });
     }
@@ -135,11 +132,11 @@ impl Storage {
                 }
                 return from > KafkaOffset(0);
             }
+            // The job is repeated although nothing more was copied, because it frees nothing in a file that is being read.
             let copied_offset = successor.map(|partition| partition.high_watermark);
             if let Some(copied_offset) =
-                copied_offset.filter(|copied_offset| needs_space && *copied_offset > directory.freed_below)
+                copied_offset.filter(|copied_offset| needs_space && *copied_offset > KafkaOffset(0))
             {
-                directory.freed_below = copied_offset;
                 context.start_job(
                     JobOwner::ReplacedFilesDeletion,
                     Job::File(directory.files.release(from, Some(copied_offset))),
