@@ -27,13 +27,20 @@ impl Shard {
             found.add(Kind::DiskStalled, node, &disk_stalled_message(node));
         }
         if disk.is_full || self.context.disk_space.is_low() {
-            found.add(
-                Kind::DiskFull,
-                node,
-                &format!(
+            let message = match self
+                .context
+                .rejected_batch_bytes()
+                .filter(|_| !self.context.disk_space.is_low())
+            {
+                Some(bytes) => format!(
+                    "the disk of node {node} is too near disk_reserve for a batch of {bytes} bytes on each shard, so the \
+                     node rejects such batches"
+                ),
+                None => format!(
                     "the disk of node {node} has no space above disk_reserve, so the node rejects records"
                 ),
-            );
+            };
+            found.add(Kind::DiskFull, node, &message);
         }
         self.add_replica_conditions(&mut found);
         if self.context.id == ShardId(0) {

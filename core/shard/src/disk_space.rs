@@ -45,6 +45,9 @@ const LASTING_RESEND_PAUSE_MS: u64 = 1_000;
 /// Disk space for the directory of a partition and the first block of each of its files.
 const NEW_FILES_BYTES: u64 = 24 << 10;
 
+/// Time for which a disk counts as full after a batch was too large for it, unless space is freed.
+const REJECTION_TTL_MS: u64 = 300_000;
+
 /// A node counts as low on space for this long after its last report.
 const REPORT_TTL_MS: u64 = 2_500;
 
@@ -67,6 +70,8 @@ pub(super) struct DiskSpace {
     is_plentiful: bool,
     /// The largest batch or append since the shard last had nothing to write, while space is not plentiful.
     largest_accepted_bytes: u64,
+    /// The size of a batch that was too large for the free space, and until when that is remembered.
+    rejected_batch: Option<(u64, u64)>,
     /// Whether a batch has found no space since the last measurement.
     has_denied_batch: bool,
     /// The index of the uncommitted entry that each follower has last left to the other replicas, for lack of space.
@@ -264,9 +269,25 @@ impl ShardContext {
         self.disk_space.has_denied_batch = true;
         let is_recent =
             self.disk_space.measured_at_ms.is_some_and(|at_ms| self.now.mono_ms <= at_ms + MEASURE_EVERY_MS);
-        let share = self.share_above(floor_bytes).saturating_sub(self.memory.stalled_uncommitted_bytes);
-        // The margin ends the wait although small writes keep coming.
-        (is_recent && 2 * bytes + bytes / 4 > share).then_some(false)
+        if !is_recent || self.has_lasting_space_for(bytes) {
+            return None;
+        }
+        let least_bytes = self.rejected_batch_bytes().map_or(bytes, |earlier| earlier.min(bytes));
+        self.disk_space.rejected_batch = Some((least_bytes, self.now.mono_ms + REJECTION_TTL_MS));
+        Some(false)
+    }
+
+    /// Whether a batch fits once the pending writes have finished. The margin ends its wait although small writes keep coming.
+    fn has_lasting_space_for(&self, bytes: u64) -> bool {
+        let share = self.share_above(self.limits.disk_reserve_bytes / 2);
+        2 * bytes + bytes / 4 <= share.saturating_sub(self.memory.stalled_uncommitted_bytes)
+    }
+
+    /// Returns the size of a batch that was recently rejected and still would be. The disk then counts as full, so that other
+    /// nodes take over the leaderships, because such batches will never take it down to the reserve.
+    pub(super) fn rejected_batch_bytes(&self) -> Option<u64> {
+        let (bytes, until_ms) = self.disk_space.rejected_batch?;
+        (self.now.mono_ms < until_ms && !self.has_lasting_space_for(bytes)).then_some(bytes)
     }
 
     /// Keeps the WAL from taking the space that coordinators and accepted records need. Deleting records would not free it.
@@ -334,7 +355,8 @@ impl ShardContext {
         }
         // The WAL's floor follows from the last measurement, which may be old on an idle shard.
         let is_wal_denied = space.limits_wal && self.wal.disk_is_full();
-        (space.is_low || space.accepted_bytes > 0 || is_wal_denied).then_some(at_ms + MEASURE_EVERY_MS)
+        (space.is_low || space.accepted_bytes > 0 || is_wal_denied || self.rejected_batch_bytes().is_some())
+            .then_some(at_ms + MEASURE_EVERY_MS)
     }
 
     /// Starts a measurement if one is due, and forgets reports that have expired.

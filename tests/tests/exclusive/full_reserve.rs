@@ -402,3 +402,25 @@ fn a_follower_that_producers_have_filled_still_replicates_offset_commits() {
     cluster.kill(2);
     commit_offsets(&cluster);
 }
+
+/// The rejections keep the disk from reaching its reserve.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn a_leader_without_space_for_large_batches_transfers_its_partitions() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(2_048) else { return };
+    let options = cluster::Options::default().shards(&[16, 2, 2]);
+    let mut cluster = Cluster::start_with("full-leader", options.data_dir(1, &disk.path().join("d")));
+    cluster.run_command("topic create large --partitions 6 --config max.message.bytes=20000000");
+    cluster.wait_in_sync("large", FORMATION_TIMEOUT);
+    let partition =
+        (0..6).find(|partition| cluster.leader("large", *partition) == 1).expect("node 1 leads a partition");
+    let (_filler, value) = (disk.fill(400 << 10), batch(&[vec![7; 12 << 20]]));
+    let mut produce = || {
+        let leader = cluster.leader("large", partition);
+        cluster.connect(leader).produce("large", partition, value.clone()).unwrap().error
+    };
+    eventually("the leader rejects the batch", TIMEOUT, || produce() == ErrorCode::KafkaStorageError);
+    eventually("another node accepts the batch", TIMEOUT, || produce() == ErrorCode::None);
+    assert_ne!(cluster.leader("large", partition), 1);
+}

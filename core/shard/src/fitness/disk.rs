@@ -106,7 +106,10 @@ impl DiskMonitor {
             )
         });
         let files_ms = self.files.update_age(job.map(|(id, _)| id.0));
-        let is_full = context.disk_space.is_low() || context.disk_is_full() || self.is_write_rejected;
+        let is_full = context.disk_space.is_low()
+            || context.disk_is_full()
+            || self.is_write_rejected
+            || context.rejected_batch_bytes().is_some();
         let mean_ms = std::mem::take(&mut self.total_write_ms).checked_div(std::mem::take(&mut self.writes));
         let stall_ms = |ms| timing.scaled(ms) + self.stall_extension_ms;
         self.last_sample = DiskSample {
