@@ -259,11 +259,12 @@ impl ShardContext {
     /// Returns whether a produced batch fits, or `None` while it must wait for earlier writes. Every shard could accept such a
     /// batch at once, for its WAL and for its file, and must still leave half of the reserve.
     pub(super) fn has_space_for_batch(&mut self, group: RaftGroupId, bytes: u64) -> Option<bool> {
-        let floor_bytes = self.limits.disk_reserve_bytes / 2;
-        if !self.disk_space.has_floors
-            || 2 * bytes <= self.space_above(floor_bytes)
-            || self.leader_partition(group).is_err()
-        {
+        if !self.disk_space.has_floors || 2 * bytes <= self.space_above(self.limits.disk_reserve_bytes / 2) {
+            return Some(true);
+        }
+        // A batch that will be rejected for another reason must get that error, and says nothing about the disk.
+        let is_allowed = |(partition, _): (&Partition, _)| bytes <= partition.config.max_message_bytes as u64;
+        if !self.leader_partition(group).is_ok_and(is_allowed) {
             return Some(true);
         }
         self.disk_space.has_denied_batch = true;

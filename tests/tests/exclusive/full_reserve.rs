@@ -416,6 +416,9 @@ fn a_leader_without_space_for_large_batches_transfers_its_partitions() {
     let partition =
         (0..6).find(|partition| cluster.leader("large", *partition) == 1).expect("node 1 leads a partition");
     let (_filler, value) = (disk.fill(400 << 10), batch(&[vec![7; 12 << 20]]));
+    // A batch above the topic's limit gets its own error, although the disk could not hold one for each shard.
+    let outcome = cluster.connect(1).produce("large", partition, batch(&[vec![7; 60 << 20]])).unwrap();
+    assert_eq!(outcome.error, ErrorCode::MessageTooLarge);
     let mut produce = || {
         let leader = cluster.leader("large", partition);
         cluster.connect(leader).produce("large", partition, value.clone()).unwrap().error
