@@ -106,10 +106,7 @@ impl DiskMonitor {
             )
         });
         let files_ms = self.files.update_age(job.map(|(id, _)| id.0));
-        let is_full = context.disk_space.is_low()
-            || context.disk_is_full()
-            || self.is_write_rejected
-            || context.rejected_batch_bytes().is_some();
+        let is_full = context.disk_space.is_low() || context.disk_is_full() || self.is_write_rejected;
         let mean_ms = std::mem::take(&mut self.total_write_ms).checked_div(std::mem::take(&mut self.writes));
         let stall_ms = |ms| timing.scaled(ms) + self.stall_extension_ms;
         self.last_sample = DiskSample {
@@ -117,7 +114,7 @@ impl DiskMonitor {
             backlog_ms: std::mem::take(&mut self.backlog_ms),
             pending_ms: wal_ms.max(files_ms),
             is_stalled: !is_full && (wal_ms >= stall_ms(WAL_STALL_MS) || files_ms >= stall_ms(FILE_STALL_MS)),
-            is_full,
+            is_full: is_full || context.rejected_batch_bytes().is_some(),
         };
         self.extension_checks_remaining = self.extension_checks_remaining.saturating_sub(1);
         if self.extension_checks_remaining == 0 {
