@@ -251,6 +251,8 @@ fn disks_that_fill_during_an_outage_recover_by_themselves() {
         (1..).zip(&disks).fold(s3_options(&server, &proxy).shards(&[1, 1, 1]), |options, (id, disk)| {
             options.data_dir(id, &disk.path().join("data"))
         });
+    // A fetch returns no records if the store takes longer than this, which the read below counts as a failure.
+    let options = options.kafka("remote.fetch.max.wait.ms", "5000");
     let mut cluster = Cluster::start_with("s3-full", options);
     // Only the lack of space makes segments leave the disks.
     create_tiered(&mut cluster, 1, &[("remote.storage.enable", "true"), ("segment.bytes", "16777216")]);
