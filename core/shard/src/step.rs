@@ -419,8 +419,10 @@ impl Shard {
 
     fn apply(&mut self, group: RaftGroupId, entries: &[LogEntry]) {
         let mut completed = std::mem::take(&mut self.completed_waiters);
+        let mut is_only_replica = false;
         for entry in entries {
             let Some(partition) = self.context.partitions.get_mut(&group) else { return };
+            is_only_replica = partition.members.len() <= 1 && group != RaftGroupId::METADATA;
             let applied = partition.apply(entry, self.context.now.mono_ms, self.context.now.wall_ms);
             partition.take_waiters(entry.index, entry.term, &mut completed);
             if let Applied::Batch(info) = &applied {
@@ -457,6 +459,7 @@ impl Shard {
                 self.replication.refresh_isr(&mut self.context, group);
                 self.context.driver.resume_backpressured_voters(group);
             }
+            false if is_only_replica => {}
             false => self.replication.schedule_isr_check(&mut self.context, group),
         }
         self.context.step_changes.fetch_wakeups.insert(group);

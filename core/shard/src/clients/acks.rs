@@ -15,6 +15,7 @@ use chronik_net_codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{RaftGroupId, RaftIndex};
 
+use super::produce::success_outcome;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Acks, ProduceOutcome};
@@ -86,13 +87,17 @@ impl ClientRequests {
         waiter: Waiter,
         is_applied: bool,
     ) {
-        let min_isr = context.required_in_sync(group);
-        let is_quorum_enough = min_isr <= 1 || min_isr <= context.voter_count(group) / 2 + 1;
-        if !is_applied
-            || is_quorum_enough
-            || self.durable_replica_count(context, group, waiter.index) >= min_isr
-        {
+        let (true, WaiterKind::Produce { slice, item, base_offset, log_append_time_ms }) =
+            (is_applied, waiter.who)
+        else {
             return self.on_produce_completed(context, group, waiter.who, is_applied);
+        };
+        let partition = context.partitions.get(&group);
+        let min_isr = partition.map_or(0, |partition| context.required_in_sync_of(partition));
+        let is_quorum_enough = min_isr <= 1 || min_isr <= context.voter_count(group) / 2 + 1;
+        if is_quorum_enough || self.durable_replica_count(context, group, waiter.index) >= min_isr {
+            let outcome = success_outcome(partition, base_offset, log_append_time_ms);
+            return self.complete_item(context, slice, item, outcome);
         }
         if let Some(partition) = context.partitions.get_mut(&group) {
             partition.lagging_waiters.push_back(waiter);

@@ -30,7 +30,7 @@ use crate::message::{Acks, Call, HeaderTrust, ProduceItem, ProduceOutcome, Produ
 use crate::metrics::limits::Limit;
 use crate::metrics::pauses::Cause;
 use crate::partition::append::{AcceptedBatch, AppendCheck};
-use crate::partition::{Waiter, WaiterKind};
+use crate::partition::{Partition, Waiter, WaiterKind};
 use crate::shares::DEAD_LETTER_WRITE_TIMEOUT_MS;
 
 /// Approximate overhead of an entry in the WAL and in memory.
@@ -79,6 +79,20 @@ pub struct StalledProduce {
     slice: u64,
     acks: Acks,
     items: VecDeque<(u32, ProduceItem)>,
+}
+
+pub(super) fn success_outcome(
+    partition: Option<&Partition>,
+    base_offset: KafkaOffset,
+    log_append_time_ms: i64,
+) -> ProduceOutcome {
+    let mut outcome = ProduceOutcome::rejected(ErrorCode::None);
+    outcome.base_offset = base_offset;
+    outcome.log_append_time_ms = log_append_time_ms;
+    if let Some(partition) = partition {
+        outcome.log_start_offset = partition.log_start;
+    }
+    outcome
 }
 
 impl ClientRequests {
@@ -288,7 +302,11 @@ impl ClientRequests {
                 return None;
             }
             AppendCheck::Duplicate { base_offset, log_append_time_ms } => {
-                return Some(self.success_outcome(context, item.group, base_offset, log_append_time_ms));
+                return Some(success_outcome(
+                    context.partitions.get(&item.group),
+                    base_offset,
+                    log_append_time_ms,
+                ));
             }
             AppendCheck::InFlight { index, term, base_offset, log_append_time_ms } => {
                 let waiting_request =
@@ -387,22 +405,6 @@ impl ClientRequests {
         Ok(())
     }
 
-    fn success_outcome(
-        &self,
-        context: &ShardContext,
-        group: RaftGroupId,
-        base_offset: KafkaOffset,
-        log_append_time_ms: i64,
-    ) -> ProduceOutcome {
-        let mut outcome = ProduceOutcome::rejected(ErrorCode::None);
-        outcome.base_offset = base_offset;
-        outcome.log_append_time_ms = log_append_time_ms;
-        if let Some(partition) = context.partitions.get(&group) {
-            outcome.log_start_offset = partition.log_start;
-        }
-        outcome
-    }
-
     /// Called when a produce item's entry is applied or is known to be lost.
     pub(crate) fn on_produce_completed(
         &mut self,
@@ -415,7 +417,7 @@ impl ClientRequests {
             return;
         };
         let outcome = if is_applied {
-            self.success_outcome(context, group, base_offset, log_append_time_ms)
+            success_outcome(context.partitions.get(&group), base_offset, log_append_time_ms)
         } else {
             context.not_leader_outcome(group)
         };

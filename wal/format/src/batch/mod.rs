@@ -142,7 +142,11 @@ impl BatchInfo {
     /// [`BatchError::UnknownCompression`] for the codes 5 to 7, which no Kafka release has assigned.
     pub fn compression(&self) -> Result<Compression, BatchError> {
         let codec = self.compression_code();
-        Compression::from_code(codec).ok_or(BatchError::UnknownCompression { codec })
+        // `ok_or` would build and drop the error for every batch.
+        let Some(compression) = Compression::from_code(codec) else {
+            return Err(BatchError::UnknownCompression { codec });
+        };
+        Ok(compression)
     }
 
     /// Returns the codec's numeric code (0 to 7), whether or not it is a known codec.
