@@ -33,7 +33,7 @@ impl Shard {
                 .filter(|_| !self.context.disk_space.is_low())
             {
                 Some(bytes) => format!(
-                    "the disk of node {node} is too near disk_reserve for a batch of {bytes} bytes on each shard, so the \
+                    "the disk of node {node} is too near disk_reserve for a batch of {bytes} bytes, so the \
                      node rejects such batches"
                 ),
                 None => format!(

@@ -254,7 +254,7 @@ pub struct ShardLimits {
     pub segment_pool: PoolLimits,
     /// Read-ahead starts after a fetch has read this many bytes of a segment, if at least as many remain.
     pub read_ahead_from_bytes: u64,
-    /// Produce requests are rejected when the node's free disk space falls to this many bytes (`disk_space.rs`). 0
+    /// Produce requests are rejected when the node's free disk space falls to this many bytes (`disk_space/`). 0
     /// disables the reserve.
     pub disk_reserve_bytes: u64,
     /// Maximum record bytes in fetches that are waiting or being read. Above it, fetches return less data.

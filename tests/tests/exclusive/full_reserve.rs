@@ -346,13 +346,61 @@ fn large_batches_leave_space_on_a_follower() {
     }
     for _ in 0..3 {
         let free_mib = free_kib(&disk.path()) >> 10;
-        assert!(free_mib > 64, "{free_mib} MiB are free, and coordinators stop at 60 MiB");
+        assert!(free_mib > 75, "{free_mib} MiB are free, and coordinators stop at 60 MiB");
         cluster.kill(1);
         cluster.restart(1);
         std::thread::sleep(Duration::from_secs(3));
     }
     std::fs::remove_file(filler).expect("the filler can be deleted");
     cluster.wait_in_sync("large", TIMEOUT);
+}
+
+/// The third replica is down, so every partition needs the full one, whose shards all receive a batch at once.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn large_batches_leave_space_on_a_follower_that_their_partitions_need() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(2_048) else { return };
+    let options = cluster::Options::default().shards(&[16, 2, 2]).without_leader_rebalance();
+    let mut cluster = Cluster::start_with("full-needed", options.data_dir(1, &disk.path().join("d")));
+    cluster.run_command("topic create large --partitions 16 --config max.message.bytes=20000000");
+    cluster.wait_in_sync("large", FORMATION_TIMEOUT);
+    cluster.stop(1);
+    let value = batch(&[vec![7; 8 << 20]]);
+    for partition in 0..16 {
+        eventually("another node accepts the batch", TIMEOUT, || {
+            let leader = cluster.leader("large", partition);
+            leader != 1
+                && cluster.connect(leader).produce("large", partition, value.clone()).unwrap().error
+                    == ErrorCode::None
+        });
+    }
+    cluster.kill(3);
+    let filler = disk.fill(180 << 10);
+    cluster.restart(1);
+    eventually("the follower accepts batches", TIMEOUT, || free_kib(&disk.path()) < 140 << 10);
+    for _ in 0..25 {
+        let free_mib = free_kib(&disk.path()) >> 10;
+        assert!(free_mib > 75, "{free_mib} MiB are free, and coordinators stop at 60 MiB");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    std::fs::remove_file(filler).expect("the filler can be deleted");
+    cluster.restart(3);
+    cluster.wait_in_sync("large", TIMEOUT);
+}
+
+/// A shard's part of the free space is smaller than one batch, but the disk has space for many.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn many_shards_accept_large_batches_above_the_reserve() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(2_048) else { return };
+    let options = Options::default().shards(32).argument("--kafka-config=message.max.bytes=11000000");
+    let node = NearlyFull::start(disk, options, 32, [200, 400]);
+    let (mut connection, value) = (node.broker.connect(), batch(&[vec![7; 10_000_000]]));
+    for partition in 0..6 {
+        assert_eq!(connection.produce("wide", partition, value.clone()).unwrap().error, ErrorCode::None);
+    }
 }
 
 /// Producers do not need the full node, so nothing stops them. The group needs it once another node is down.
@@ -411,13 +459,14 @@ fn a_leader_without_space_for_large_batches_transfers_its_partitions() {
     let Some(disk) = LoopDisk::mount(2_048) else { return };
     let options = cluster::Options::default().shards(&[16, 2, 2]);
     let mut cluster = Cluster::start_with("full-leader", options.data_dir(1, &disk.path().join("d")));
-    cluster.run_command("topic create large --partitions 6 --config max.message.bytes=20000000");
+    cluster.run_command("topic create large --partitions 6 --config max.message.bytes=85000000");
     cluster.wait_in_sync("large", FORMATION_TIMEOUT);
     let partition =
         (0..6).find(|partition| cluster.leader("large", *partition) == 1).expect("node 1 leads a partition");
-    let (_filler, value) = (disk.fill(400 << 10), batch(&[vec![7; 12 << 20]]));
-    // A batch above the topic's limit gets its own error, although the disk could not hold one for each shard.
-    let outcome = cluster.connect(1).produce("large", partition, batch(&[vec![7; 60 << 20]])).unwrap();
+    // The reserve is 243 MiB.
+    let (_filler, value) = (disk.fill(270 << 10), batch(&[vec![7; 80 << 20]]));
+    // A batch above the topic's limit gets its own error, although the disk could not hold it.
+    let outcome = cluster.connect(1).produce("large", partition, batch(&[vec![7; 90 << 20]])).unwrap();
     assert_eq!(outcome.error, ErrorCode::MessageTooLarge);
     let mut produce = || {
         let leader = cluster.leader("large", partition);

@@ -9,7 +9,7 @@
 //! (fetch), `tiered.rs` (the list of objects in tiered storage).
 //!
 //! Invariants: the high watermark is the end of the applied log and never moves back. The log start moves
-//! only to the offset of a committed entry, which a follower may also learn from a message (`disk_space.rs`). A
+//! only to the offset of a committed entry, which a follower may also learn from a message (`disk_space/`). A
 //! batch is acknowledged only when its exact entry (index, term) is applied, or when every voter has cached
 //! that entry (core/docs/safety.md, rule 33).
 

@@ -4,7 +4,7 @@
 //! A shard's part of a request (a "slice") is answered when each of its batches has an outcome: rejected,
 //! applied, or timed out. If the WAL or the memory budget is full, batches wait in `stalled`, in arrival
 //! order, until there is capacity or they time out (`memory.rs`; core/docs/safety.md, rules 4 and 7). If the
-//! disk is full (`disk_space.rs`), batches do not wait, but are rejected with KAFKA_STORAGE_ERROR, which clients
+//! disk is full (`disk_space/`), batches do not wait, but are rejected with KAFKA_STORAGE_ERROR, which clients
 //! retry (rule 5). Batches also wait during a leadership transfer (`waiting_batches.rs`).
 
 use std::collections::VecDeque;
@@ -26,6 +26,7 @@ use crate::Timer;
 use crate::clients::ClientRequests;
 use crate::clients::producers::rejection_at_limit;
 use crate::context::ShardContext;
+use crate::disk_space::Admission;
 use crate::message::{Acks, Call, HeaderTrust, ProduceItem, ProduceOutcome, ProduceSlice, Reply};
 use crate::metrics::limits::Limit;
 use crate::metrics::pauses::Cause;
@@ -171,14 +172,18 @@ impl ClientRequests {
                 self.complete_item(context, slice, index, outcome);
                 continue;
             }
+            let (has_space, lacks_space) = match context.admit_batch(&item) {
+                Admission::Fits => (true, false),
+                Admission::Waits => (false, false),
+                Admission::LacksSpace => (false, true),
+                Admission::Fails(outcome) => {
+                    self.complete_item(context, slice, index, outcome);
+                    continue;
+                }
+            };
             // Call `request_space_for` before `has_capacity`. If the batch is too large for a standard WAL segment,
             // that call starts the creation of a larger segment.
-            let has_space = match context.lacks_space_for(item.group) {
-                true => Some(false),
-                false => context.has_space_for_batch(item.group, item.records.len() as u64),
-            };
-            let lacks_space = has_space == Some(false);
-            let has_capacity = has_space == Some(true)
+            let has_capacity = has_space
                 && context.wal.request_space_for(item.records.len())
                 && context.has_capacity(item.records.len() as u64)
                 // A batch for a partition that another node leads needs no disk space, because it is only

@@ -174,7 +174,7 @@ impl<C: Coordinator> Coordinators<C> {
             }
             context.wait_until_applied(group, Waiter { index, term, who: waiting_request });
             context.memory.proposed_bytes += size;
-            context.disk_space.record_accepted(size);
+            context.record_accepted(size);
             batches += 1;
             if let Some(host) = self.hosts.get_mut(&group) {
                 host.appended_bytes += size;

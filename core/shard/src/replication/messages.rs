@@ -250,8 +250,7 @@ fn capacity_for(context: &mut ShardContext, group: RaftGroupId, message: &Messag
         context.disk_space.paused_coordinators.extend((capacity.bytes < bytes).then_some(group));
     }
     let largest_bytes = message.entries.iter().map(entry_bytes).max().unwrap_or(0);
-    capacity.takes_one = capacity.takes_one
-        && (largest_bytes as u64 <= space_bytes || context.may_exceed_space(group, message, largest_bytes));
+    capacity.takes_one = capacity.takes_one && context.admit_entry(group, largest_bytes, space_bytes);
     if !context.disk_space.is_low() {
         return capacity;
     }

@@ -57,6 +57,7 @@ pub struct Budgets {
     /// The budget for the bytes that compaction reads.
     pub(crate) compacted: Budget,
     pub(crate) key_memory: KeyMemory,
+    pub(crate) disk_space: crate::disk_space::Ledger,
     /// Each read-ahead of the node holds a clone, which counts it.
     pub(crate) read_aheads: Arc<()>,
     /// The newest generation that any shard has found in the object store. It makes the others check at once.

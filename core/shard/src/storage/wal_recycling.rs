@@ -142,7 +142,7 @@ impl Storage {
             if bytes <= COPY_BYTES_MAX || context.wal.is_nearly_full() {
                 context.wal.rewrite_entries(group, commit, &entries);
             } else if context.has_space_for_own_writes(bytes) {
-                context.disk_space.record_accepted(bytes);
+                context.record_accepted(bytes);
                 context.wal.rewrite_entries(group, commit, &entries);
             }
         }

@@ -15,19 +15,24 @@
 //! separate message.
 //!
 //! A reserve of zero disables all of this.
+//!
+//! This file measures the free space. `admission.rs` decides what fits, `claims.rs` counts what the node's shards have yet to
+//! write, and `reports.rs` exchanges the state with other nodes.
+
+mod admission;
+mod claims;
+mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::names::is_internal;
-use chronik_net_codec::peer_protocol::DISK_SPACE_FROM;
-use chronik_raft::eraftpb::Message;
-use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId};
+use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex, ShardId};
 
+pub(super) use self::admission::Admission;
+use self::claims::Claims;
+pub(super) use self::claims::Ledger;
 use super::context::ShardContext;
-use super::fitness::Impairment;
-use super::message::PeerMessage;
-use super::{Event, Job, JobOwner, Partition, Shard};
+use super::{Job, JobOwner, Partition, Shard};
 
 /// Interval of free space measurements on shard 0, and on a shard that is writing or is low on space.
 const MEASURE_EVERY_MS: u64 = 1_000;
@@ -36,17 +41,8 @@ const MEASURE_EVERY_MS: u64 = 1_000;
 /// to finish.
 const FAST_MEASURE_EVERY_MS: u64 = 20;
 
-/// Time for which leaders stay paused after a large entry has found no space.
-const RESEND_PAUSE_MS: u64 = 200;
-
-/// The same for an entry that will not fit until space is freed.
-const LASTING_RESEND_PAUSE_MS: u64 = 1_000;
-
 /// Disk space for the directory of a partition and the first block of each of its files.
 const NEW_FILES_BYTES: u64 = 24 << 10;
-
-/// Time for which a disk counts as full after a batch was too large for it, unless space is freed.
-const REJECTION_TTL_MS: u64 = 300_000;
 
 /// A node counts as low on space for this long after its last report.
 const REPORT_TTL_MS: u64 = 2_500;
@@ -72,10 +68,11 @@ pub(super) struct DiskSpace {
     largest_accepted_bytes: u64,
     /// The size of a batch that was too large for the free space, and until when that is remembered.
     rejected_batch: Option<(u64, u64)>,
+    /// Since when, and when last, the oldest produced batch has found the space claimed by other batches.
+    batch_wait_ms: Option<(u64, u64)>,
+    claims: Claims,
     /// Whether a batch has found no space since the last measurement.
     has_denied_batch: bool,
-    /// The index of the uncommitted entry that each follower has last left to the other replicas, for lack of space.
-    deferred_entries: BTreeMap<RaftGroupId, u64>,
     /// The coordinators' partitions whose leaders may be paused. They may resume before the others.
     pub(super) paused_coordinators: BTreeSet<RaftGroupId>,
     /// Whether the growth of files stops at floors within the reserve, as on every node with a reserve.
@@ -93,11 +90,6 @@ pub(super) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Counts entries that will be written to partition files.
-    pub(super) fn record_accepted(&mut self, bytes: u64) {
-        self.accepted_bytes += bytes;
-    }
-
     pub(super) fn record_connection(&mut self, node: NodeId, now_ms: u64) {
         self.connected_at_ms.insert(node, now_ms);
     }
@@ -105,6 +97,11 @@ impl DiskSpace {
     /// Whether another node has reported that it is low on space.
     pub(super) fn is_low_on(&self, node: NodeId) -> bool {
         self.low_nodes.contains_key(&node)
+    }
+
+    /// Whether the shard must count the writes of the other shards. With plenty of space, its own part is enough.
+    fn uses_claims(&self) -> bool {
+        self.has_floors && !self.is_plentiful
     }
 
     /// Whether free space has fallen to the reserve or below.
@@ -139,26 +136,6 @@ impl Shard {
 }
 
 impl ShardContext {
-    /// Whether this node or another one is low on space.
-    pub(super) fn is_any_disk_low(&self) -> bool {
-        self.disk_space.is_low || !self.disk_space.low_nodes.is_empty()
-    }
-
-    /// Whether a node is known to have a disk that is full or hangs.
-    pub(super) fn has_disk_fault(&self, node: NodeId) -> bool {
-        self.health.of(node).impairment >= Some(Impairment::DiskFull)
-            || self.disk_space.is_low_on(node)
-            || node == self.node && self.disk_space.is_low
-    }
-
-    /// Whether a node's disk has no fault, and the node has been connected for long enough to have reported one.
-    pub(super) fn has_working_disk(&self, node: NodeId) -> bool {
-        let is_recent = |at_ms: &u64| self.now.mono_ms < at_ms + REPORT_TTL_MS;
-        !self.has_disk_fault(node)
-            && (self.limits.disk_reserve_bytes == 0
-                || !self.disk_space.connected_at_ms.get(&node).is_some_and(is_recent))
-    }
-
     /// This shard's part of the reserve.
     fn reserve_share(&self) -> u64 {
         self.limits.disk_reserve_bytes / u64::from(self.shard_count)
@@ -177,20 +154,9 @@ impl ShardContext {
         free_bytes.saturating_sub(floor_bytes) / u64::from(self.shard_count)
     }
 
-    /// Followers stop before coordinators do, because a group's commits may need two nodes on which producers depend only one
-    /// at a time.
-    fn follower_floor_bytes(&self) -> u64 {
-        self.limits.disk_reserve_bytes / 8 * 3
-    }
-
     /// Bytes of disk space that this shard may use for new records and preallocation.
     pub(super) fn usable_space_bytes(&self) -> u64 {
         self.space_above(self.limits.disk_reserve_bytes)
-    }
-
-    /// Bytes of the batches of producers that this shard may accept from leaders.
-    pub(super) fn follower_space_bytes(&self) -> u64 {
-        self.space_above(self.follower_floor_bytes())
     }
 
     /// Bytes that this shard may use for the records of coordinators, in either role.
@@ -203,92 +169,34 @@ impl ShardContext {
         self.partitions.get(&group).is_some_and(|partition| is_internal(&partition.name.topic))
     }
 
+    /// Returns the free space above `floor_bytes` that no shard has claimed.
+    fn unclaimed_above(&self, floor_bytes: u64) -> u64 {
+        let Some(free_bytes) = self.disk_space.free_bytes else { return u64::MAX };
+        let pending_bytes = self.disk_space.claims.pending_bytes(&self.remote.budgets.disk_space);
+        free_bytes.saturating_sub(floor_bytes.saturating_add(pending_bytes))
+    }
+
+    /// Counts bytes that will be written to the disk.
+    pub(super) fn record_accepted(&mut self, bytes: u64) {
+        self.disk_space.accepted_bytes += bytes;
+        if self.disk_space.uses_claims() && bytes > 0 {
+            self.disk_space.claims.add(&self.remote.budgets.disk_space, bytes);
+        }
+    }
+
     /// Counts the entries that a Raft group has accepted, and the files that the first of them need.
     pub(super) fn record_accepted_by(&mut self, group: RaftGroupId, bytes: u64) {
-        self.disk_space.record_accepted(bytes);
+        self.record_accepted(bytes);
         // With plenty of space, the next measurement is soon enough.
-        if !self.disk_space.has_floors || self.disk_space.is_plentiful || bytes == 0 {
+        if !self.disk_space.uses_claims() || bytes == 0 {
             return;
         }
         let is_first = |partition: &Partition| partition.unwritten_bytes == 0 && has_no_files(partition);
         if self.partitions.get(&group).is_some_and(is_first) {
-            self.disk_space.record_accepted(NEW_FILES_BYTES);
+            self.record_accepted(NEW_FILES_BYTES);
         }
         self.disk_space.largest_accepted_bytes = self.disk_space.largest_accepted_bytes.max(bytes);
         self.limit_wal_growth();
-    }
-
-    /// Whether a coordinator or WAL recycling may write `bytes` bytes. Both may want to rewrite much right after a start.
-    pub(super) fn has_space_for_own_writes(&self, bytes: u64) -> bool {
-        !self.disk_space.is_suspect && bytes <= self.coordinator_space_bytes()
-    }
-
-    /// Whether a follower may accept an entry of `bytes`, which exceeds this shard's part of the free space. All shards could do
-    /// so at once, so the partition must need it: its ISR is small, or the entry is offered again and still uncommitted. It must also get a WAL segment,
-    /// which the WAL's floor may deny.
-    pub(super) fn may_exceed_space(&mut self, group: RaftGroupId, message: &Message, bytes: usize) -> bool {
-        let index = message.entries.first().map_or(0, |entry| entry.index);
-        let is_committed = index <= message.commit;
-        let is_needed = !self.disk_space.has_floors
-            || self.is_coordinator_group(group)
-            || self.is_isr_too_small_without_this_node(group)
-            || (!is_committed && self.disk_space.deferred_entries.insert(group, index) == Some(index));
-        if is_needed && self.wal.request_space_above_floor(bytes) {
-            return true;
-        }
-        let is_lasting =
-            !is_needed && is_committed && bytes as u64 > self.share_above(self.follower_floor_bytes());
-        let (space, now_ms) = (&mut self.disk_space, self.now.mono_ms);
-        let until_ms = now_ms + if is_lasting { LASTING_RESEND_PAUSE_MS } else { RESEND_PAUSE_MS };
-        if space.resume_after_ms <= now_ms || until_ms < space.resume_after_ms {
-            space.resume_after_ms = until_ms;
-        }
-        if is_needed {
-            space.resume_coordinators_after_ms = until_ms;
-        }
-        space.has_denied_batch = true;
-        false
-    }
-
-    fn is_isr_too_small_without_this_node(&self, group: RaftGroupId) -> bool {
-        let needed = (self.voter_count(group) / 2 + 1).max(self.required_in_sync(group));
-        let is_other = |node: &&NodeId| **node != self.node && self.nodes_up.contains(node);
-        self.partition_view(group).is_some_and(|view| view.in_sync.iter().filter(is_other).count() < needed)
-    }
-
-    /// Returns whether a produced batch fits, or `None` while it must wait for earlier writes. Every shard could accept such a
-    /// batch at once, for its WAL and for its file, and must still leave half of the reserve.
-    pub(super) fn has_space_for_batch(&mut self, group: RaftGroupId, bytes: u64) -> Option<bool> {
-        if !self.disk_space.has_floors || 2 * bytes <= self.space_above(self.limits.disk_reserve_bytes / 2) {
-            return Some(true);
-        }
-        // A batch that will be rejected for another reason must get that error, and says nothing about the disk.
-        let is_allowed = |(partition, _): (&Partition, _)| bytes <= partition.config.max_message_bytes as u64;
-        if !self.leader_partition(group).is_ok_and(is_allowed) {
-            return Some(true);
-        }
-        self.disk_space.has_denied_batch = true;
-        let is_recent =
-            self.disk_space.measured_at_ms.is_some_and(|at_ms| self.now.mono_ms <= at_ms + MEASURE_EVERY_MS);
-        if !is_recent || self.has_lasting_space_for(bytes) {
-            return None;
-        }
-        let least_bytes = self.rejected_batch_bytes().map_or(bytes, |earlier| earlier.min(bytes));
-        self.disk_space.rejected_batch = Some((least_bytes, self.now.mono_ms + REJECTION_TTL_MS));
-        Some(false)
-    }
-
-    /// Whether a batch fits once the pending writes have finished. The margin ends its wait although small writes keep coming.
-    fn has_lasting_space_for(&self, bytes: u64) -> bool {
-        let share = self.share_above(self.limits.disk_reserve_bytes / 2);
-        2 * bytes + bytes / 4 <= share.saturating_sub(self.memory.stalled_uncommitted_bytes)
-    }
-
-    /// Returns the size of a batch that was recently rejected and still would be. The disk then counts as full, so that other
-    /// nodes take over the leaderships, because such batches will never take it down to the reserve.
-    pub(super) fn rejected_batch_bytes(&self) -> Option<u64> {
-        let (bytes, until_ms) = self.disk_space.rejected_batch?;
-        (self.now.mono_ms < until_ms && !self.has_lasting_space_for(bytes)).then_some(bytes)
     }
 
     /// Keeps the WAL from taking the space that coordinators and accepted records need. Deleting records would not free it.
@@ -305,33 +213,8 @@ impl ShardContext {
         }
     }
 
-    /// Whether a produced batch may be proposed now. Otherwise it waits for writes and commits to finish.
-    pub(super) fn has_space_to_produce(&self) -> bool {
-        // A stalled partition accepts no more, and waiting for its commits would stop the others too.
-        let uncommitted = (self.driver.uncommitted_bytes() as u64)
-            .saturating_sub(self.memory.stalled_uncommitted_bytes)
-            + self.memory.proposed_bytes;
-        let fits_followers = self.limits.disk_reserve_bytes == 0
-            || self.nodes_up.is_empty()
-            || uncommitted <= self.reserve_share() / 4;
-        fits_followers && self.usable_space_bytes() > 0
-    }
-
-    /// Returns whether produce requests for a partition that this shard leads are rejected, because this
-    /// node, or a follower needed for acknowledgement, is low on disk space.
-    pub(super) fn lacks_space_for(&self, group: RaftGroupId) -> bool {
-        if !self.is_any_disk_low() || self.leader_partition(group).is_err() {
-            return false;
-        }
-        let Some(partition) = self.partitions.get(&group) else { return false };
-        let is_low =
-            |node: &NodeId| self.disk_space.low_nodes.contains_key(node) && !is_planted(Bug::DiskLowIgnored);
-        let can_accept =
-            |node: &&NodeId| **node == self.node || (self.nodes_up.contains(node) && !is_low(node));
-        let needed = (self.voter_count(group) / 2 + 1).max(self.required_in_sync(group));
-        self.disk_space.is_low
-            || partition.members.iter().any(|member| is_low(&member.node))
-                && partition.in_sync.nodes().iter().filter(can_accept).count() < needed
+    fn has_plenty_of_space(&self) -> bool {
+        self.usable_space_bytes() > 4 * self.limits.tail_bytes_max
     }
 
     fn can_measure(&self) -> bool {
@@ -351,12 +234,19 @@ impl ShardContext {
         else {
             return Some(0);
         };
-        if !space.is_low && (space.has_denied_batch || self.usable_space_bytes() == 0) {
+        // The claims include what other shards have written since, and retention may have freed as much.
+        let is_outdated = || {
+            space.uses_claims()
+                && space.claims.pending_bytes(&self.remote.budgets.disk_space)
+                    > self.unclaimed_above(self.follower_floor_bytes())
+        };
+        if !space.is_low && (space.has_denied_batch || self.usable_space_bytes() == 0 || is_outdated()) {
             return Some(at_ms + FAST_MEASURE_EVERY_MS);
         }
         // The WAL's floor follows from the last measurement, which may be old on an idle shard.
         let is_wal_denied = space.limits_wal && self.wal.disk_is_full();
-        (space.is_low || space.accepted_bytes > 0 || is_wal_denied || self.rejected_batch_bytes().is_some())
+        let has_pending = space.accepted_bytes > 0 || space.claims.has_unsettled();
+        (space.is_low || has_pending || is_wal_denied || self.rejected_batch_bytes().is_some())
             .then_some(at_ms + MEASURE_EVERY_MS)
     }
 
@@ -368,8 +258,10 @@ impl ShardContext {
         let idle_due_ms = (self.disk_space.measured_at_ms.map(|at_ms| at_ms + MEASURE_EVERY_MS))
             .filter(|_| self.id == ShardId(0) && self.can_measure());
         if self.measurement_due_ms().or(idle_due_ms).is_some_and(|due_ms| due_ms <= now_ms) {
-            self.disk_space.measurement_baseline =
-                Some((self.unwritten_bytes(), self.disk_space.accepted_bytes));
+            let (unwritten_bytes, space) = (self.unwritten_bytes(), &mut self.disk_space);
+            space.measurement_baseline = Some((unwritten_bytes, space.accepted_bytes));
+            let claimed_bytes = if space.uses_claims() { unwritten_bytes } else { 0 };
+            space.claims.begin_measurement(&self.remote.budgets.disk_space, claimed_bytes, now_ms);
             let directory = self.store.data_dir.parent().unwrap_or(&self.store.data_dir).to_owned();
             self.start_job(JobOwner::FreeSpace, Job::FreeSpace(directory));
         }
@@ -378,9 +270,8 @@ impl ShardContext {
     /// Returns the bytes of entries not yet written to partition files, or an upper bound if there is plenty
     /// of space.
     fn unwritten_bytes(&self) -> u64 {
-        let max_bytes = self.limits.tail_bytes_max;
-        if self.disk_space.free_bytes.is_some() && self.usable_space_bytes() > 4 * max_bytes {
-            return max_bytes;
+        if self.disk_space.free_bytes.is_some() && self.has_plenty_of_space() {
+            return self.limits.tail_bytes_max;
         }
         let partition_bytes = |(group, partition): (&RaftGroupId, &Partition)| {
             let unapplied = self.driver.tail(*group).into_iter().flat_map(|tail| {
@@ -410,6 +301,7 @@ impl ShardContext {
         let is_low = free_bytes.is_some_and(|free_bytes| free_bytes <= reserve_bytes + reserve_bytes / 16);
         let has_changed = std::mem::replace(&mut self.disk_space.is_low, is_low) != is_low;
         self.disk_space.accepted_bytes -= accepted_before;
+        self.disk_space.claims.finish_measurement();
         if self.disk_space.is_plentiful || self.disk_space.accepted_bytes + unwritten_bytes == 0 {
             self.disk_space.largest_accepted_bytes = 0;
         }
@@ -417,9 +309,11 @@ impl ShardContext {
         (self.disk_space.measured_at_ms, self.disk_space.is_suspect) = (Some(self.now.mono_ms), false);
         self.wal.set_disk_low(is_low);
         self.limit_wal_growth();
-        self.disk_space.is_plentiful = self.usable_space_bytes() > 4 * self.limits.tail_bytes_max;
+        self.disk_space.is_plentiful = self.has_plenty_of_space();
         self.disk_space.has_denied_batch = false;
-        self.disk_space.deferred_entries.retain(|group, _| self.partitions.contains_key(group));
+        if self.rejected_batch_bytes().is_none() {
+            self.disk_space.rejected_batch = None;
+        }
         match (self.id.0, has_changed, is_low) {
             (0, true, true) => tracing::warn!(
                 free_bytes,
@@ -430,62 +324,8 @@ impl ShardContext {
             (0, true, false) => tracing::info!(free_bytes, "free disk space is above disk_reserve again"),
             _ => {}
         }
-        if is_low && has_changed && self.id.0 != 0 {
-            // Notify shard 0, which may be idle. Shard 0 logs the condition and repeats the report to other
-            // nodes.
-            self.outputs
-                .messages
-                .push((ShardId(0), Event::Peer { from: self.node, message: PeerMessage::DiskLow }));
+        if is_low {
+            self.report_low_disk(has_changed);
         }
-        if is_low && (has_changed || self.id.0 == 0) {
-            for node in self.nodes_up.clone() {
-                if !self.has_protocol_version_below(node, DISK_SPACE_FROM) {
-                    self.send_to_node(node, PeerMessage::DiskLow);
-                }
-            }
-        }
-    }
-
-    /// Handles a report that a node is low on space. Sends the log start offset to that node's lagging
-    /// replicas, so that they can free space without accepting entries. A report from another shard of this
-    /// node triggers a measurement instead.
-    pub(super) fn on_disk_low_reported(&mut self, node: NodeId) {
-        if node == self.node {
-            self.disk_space.measured_at_ms = None;
-            return;
-        }
-        let now_ms = self.now.mono_ms;
-        let before_ms = self.disk_space.low_nodes.insert(node, now_ms);
-        if before_ms.is_some_and(|at_ms| now_ms < at_ms + MEASURE_EVERY_MS / 2)
-            || is_planted(Bug::LogStartNotShared)
-        {
-            return;
-        }
-        for (group, peer) in self.replicas_on(node) {
-            let Ok((partition, _)) = self.leader_partition(group) else { continue };
-            let offset = partition.log_start;
-            let lags = || {
-                let members = self.driver.progress(group);
-                members.iter().any(|member| member.peer == peer && member.matched < partition.applied)
-            };
-            if group != RaftGroupId::METADATA && offset > KafkaOffset(0) && lags() {
-                self.send_to_node(node, PeerMessage::LogStart { group, offset });
-            }
-        }
-    }
-
-    /// Applies a log start that the leader has committed. Returns this replica's new log start if it moved.
-    pub(super) fn apply_leader_log_start(
-        &mut self,
-        from: NodeId,
-        group: RaftGroupId,
-        offset: KafkaOffset,
-    ) -> Option<KafkaOffset> {
-        let leader = self
-            .leader_hint(group)
-            .filter(|_| group != RaftGroupId::METADATA && self.leader_partition(group).is_err())?;
-        let partition = self.partitions.get_mut(&group).filter(|_| leader.node == from)?;
-        let offset = offset.min(partition.high_watermark);
-        partition.move_log_start(offset).then_some(offset)
     }
 }

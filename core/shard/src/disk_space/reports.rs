@@ -1,0 +1,96 @@
+//! Tells other nodes that this node's disk is low on space, and acts on their reports. Part of the [`ShardContext`].
+//!
+//! Invariant: a report expires, so a node that stays low repeats it after each measurement on shard 0.
+
+use chronik_net_codec::peer_protocol::DISK_SPACE_FROM;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
+
+use super::{MEASURE_EVERY_MS, REPORT_TTL_MS};
+use crate::Event;
+use crate::context::ShardContext;
+use crate::fitness::Impairment;
+use crate::message::PeerMessage;
+
+impl ShardContext {
+    /// Whether this node or another one is low on space.
+    pub(crate) fn is_any_disk_low(&self) -> bool {
+        self.disk_space.is_low || !self.disk_space.low_nodes.is_empty()
+    }
+
+    /// Whether a node is known to have a disk that is full or hangs.
+    pub(crate) fn has_disk_fault(&self, node: NodeId) -> bool {
+        self.health.of(node).impairment >= Some(Impairment::DiskFull)
+            || self.disk_space.is_low_on(node)
+            || node == self.node && self.disk_space.is_low
+    }
+
+    /// Whether a node's disk has no fault, and the node has been connected for long enough to have reported one.
+    pub(crate) fn has_working_disk(&self, node: NodeId) -> bool {
+        let is_recent = |at_ms: &u64| self.now.mono_ms < at_ms + REPORT_TTL_MS;
+        !self.has_disk_fault(node)
+            && (self.limits.disk_reserve_bytes == 0
+                || !self.disk_space.connected_at_ms.get(&node).is_some_and(is_recent))
+    }
+
+    /// Reports a measurement that has found the disk low. `has_changed` means that the one before had not.
+    pub(super) fn report_low_disk(&mut self, has_changed: bool) {
+        if has_changed && self.id.0 != 0 {
+            // Notify shard 0, which may be idle. Shard 0 logs the condition and repeats the report to other
+            // nodes.
+            self.outputs
+                .messages
+                .push((ShardId(0), Event::Peer { from: self.node, message: PeerMessage::DiskLow }));
+        }
+        if has_changed || self.id.0 == 0 {
+            for node in self.nodes_up.clone() {
+                if !self.has_protocol_version_below(node, DISK_SPACE_FROM) {
+                    self.send_to_node(node, PeerMessage::DiskLow);
+                }
+            }
+        }
+    }
+
+    /// Handles a report that a node is low on space. Sends the log start offset to that node's lagging
+    /// replicas, so that they can free space without accepting entries. A report from another shard of this
+    /// node triggers a measurement instead.
+    pub(crate) fn on_disk_low_reported(&mut self, node: NodeId) {
+        if node == self.node {
+            self.disk_space.measured_at_ms = None;
+            return;
+        }
+        let now_ms = self.now.mono_ms;
+        let before_ms = self.disk_space.low_nodes.insert(node, now_ms);
+        if before_ms.is_some_and(|at_ms| now_ms < at_ms + MEASURE_EVERY_MS / 2)
+            || is_planted(Bug::LogStartNotShared)
+        {
+            return;
+        }
+        for (group, peer) in self.replicas_on(node) {
+            let Ok((partition, _)) = self.leader_partition(group) else { continue };
+            let offset = partition.log_start;
+            let lags = || {
+                let members = self.driver.progress(group);
+                members.iter().any(|member| member.peer == peer && member.matched < partition.applied)
+            };
+            if group != RaftGroupId::METADATA && offset > KafkaOffset(0) && lags() {
+                self.send_to_node(node, PeerMessage::LogStart { group, offset });
+            }
+        }
+    }
+
+    /// Applies a log start that the leader has committed. Returns this replica's new log start if it moved.
+    pub(crate) fn apply_leader_log_start(
+        &mut self,
+        from: NodeId,
+        group: RaftGroupId,
+        offset: KafkaOffset,
+    ) -> Option<KafkaOffset> {
+        let leader = self
+            .leader_hint(group)
+            .filter(|_| group != RaftGroupId::METADATA && self.leader_partition(group).is_err())?;
+        let partition = self.partitions.get_mut(&group).filter(|_| leader.node == from)?;
+        let offset = offset.min(partition.high_watermark);
+        partition.move_log_start(offset).then_some(offset)
+    }
+}
