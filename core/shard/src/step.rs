@@ -300,10 +300,13 @@ impl Shard {
     /// Finds the partitions that cannot commit, and keeps them from holding up clients and the other partitions.
     fn check_offline_partitions(&mut self) {
         let (mut leaderless, mut stalled, mut followed) = (Vec::new(), Vec::new(), Vec::new());
+        self.context.find_partitions_blocked_by_full_disks();
         for partition in self.context.partitions.values() {
             if self.is_leaderless(partition) {
                 leaderless.push(partition.group);
-            } else if self.context.is_quorum_stalled(partition) {
+            } else if self.context.is_quorum_stalled(partition)
+                || self.context.is_blocked_by_full_disk(partition.group)
+            {
                 stalled.push(partition.group);
             } else if self.context.follows_stalled_leader(partition) {
                 followed.push(partition.group);

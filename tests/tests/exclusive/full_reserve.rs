@@ -13,6 +13,8 @@ use chronik_tests::process::eventually;
 use chronik_tests::program::run;
 use chronik_tests::records::batch;
 use chronik_tests::topics::{delete_records, try_create_replicated};
+use chronik_wal::compress::{Compression, CompressionLevels, DecompressCaps};
+use chronik_wal::records::recompress;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -475,4 +477,83 @@ fn a_leader_without_space_for_large_batches_transfers_its_partitions() {
     eventually("the leader rejects the batch", TIMEOUT, || produce() == ErrorCode::KafkaStorageError);
     eventually("another node accepts the batch", TIMEOUT, || produce() == ErrorCode::None);
     assert_ne!(cluster.leader("large", partition), 1);
+}
+
+/// The followers have no space for a batch that the leader has accepted: on their data disks, which are above the reserve, or on
+/// their WAL disks.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn a_batch_that_only_its_leader_has_space_for_does_not_stop_other_partitions() {
+    let _machine = lock::machine_exclusive();
+    for (setting, free_mib) in [("data_dir", 80), ("wal_dir", 25)] {
+        let Some(disks) = [(); 2].map(|()| LoopDisk::mount(400)).into_iter().collect::<Option<Vec<_>>>()
+        else {
+            return;
+        };
+        let mut options = cluster::Options::default().shards(&[1, 2, 2]).without_leader_rebalance();
+        options.settings.push("disk_reserve = \"64MiB\"".into());
+        for (node, disk) in (2..).zip(&disks).filter(|_| setting == "data_dir") {
+            options = options.data_dir(node, &disk.path().join("d"));
+        }
+        let mut cluster = Cluster::prepare("full-followers", options);
+        for (node, disk) in (2..).zip(&disks).filter(|_| setting == "wal_dir") {
+            cluster.set_extra_settings(node, &[&format!("wal_dir = {:?}", disk.path().join("w"))]);
+        }
+        cluster.start_all();
+        cluster.create_on_nodes("large", &[&[1, 2, 3]], &[("max.message.bytes", "40000000")]);
+        cluster.create_on_nodes("small", &[&[1, 2, 3]], &[]);
+        for topic in ["large", "small"] {
+            cluster.wait_in_sync(topic, FORMATION_TIMEOUT);
+            assert_eq!(cluster.leader(topic, 0), 1);
+        }
+        let fillers = Vec::from_iter(disks.iter().map(|disk| disk.fill(free_mib << 10)));
+        std::thread::sleep(Duration::from_secs(2));
+        let produce =
+            |topic, bytes| cluster.connect(1).produce(topic, 0, batch(&[vec![7; bytes]])).unwrap().error;
+        // The followers' own measurements are recent only after a write.
+        assert_eq!(produce("large", 1), ErrorCode::None);
+        std::thread::sleep(Duration::from_millis(1_500));
+
+        assert_eq!(produce("large", 32 << 20), ErrorCode::RequestTimedOut, "{setting}");
+        assert_eq!(produce("large", 1), ErrorCode::KafkaStorageError, "{setting}");
+        assert_eq!(produce("small", 1), ErrorCode::None, "{setting}");
+        assert!(cluster.log(2).contains("the disk of this node is full"), "{setting}");
+        for disk in &disks {
+            assert!(free_kib(&disk.path()) > 12 << 10, "{setting}: {} KiB", free_kib(&disk.path()));
+        }
+        for filler in fillers {
+            std::fs::remove_file(filler).expect("the filler can be deleted");
+        }
+        eventually("the partition accepts records again", TIMEOUT, || produce("large", 1) == ErrorCode::None);
+    }
+}
+
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn batches_that_grow_in_their_conversion_leave_space_for_groups() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(1_200) else { return };
+    let node = NearlyFull::start(disk, Options::default().shards(16), 16, [32, 28]);
+    command(
+        &node.broker,
+        "topic alter wide --config compression.type=uncompressed --config max.message.bytes=30000000",
+    );
+    let (levels, caps) = (CompressionLevels::default(), DecompressCaps::default());
+    // Short records keep the compression ratio below its limit.
+    let values = Vec::from_iter(
+        (0..25_000u64).map(|number| format!("{:1000x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))),
+    );
+    let value = recompress(&batch(&values), Compression::Zstd, &levels, &caps).unwrap();
+    let mut connection = node.broker.connect();
+    let sent =
+        Vec::from_iter((0..4).map(|index| connection.send_produce("wide", index, value.clone()).unwrap()));
+    for header in &sent {
+        assert_eq!(connection.produce_response(header).unwrap().error, ErrorCode::KafkaStorageError);
+    }
+    assert!(free_kib(&node.disk.path()) >> 10 > node.reserve_mib / 2);
+    node.commit_offset();
+    std::fs::remove_file(&node.filler).expect("the filler can be deleted");
+    eventually("the batch is accepted", TIMEOUT, || {
+        connection.produce("wide", 0, value.clone()).unwrap().error == ErrorCode::None
+    });
 }

@@ -26,7 +26,9 @@ use chronik_wal::types::RaftGroupId;
 use super::waiting_batches::WaitingBatch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
+use crate::disk_space::Admission;
 use crate::message::{HeaderTrust, ProduceItem, ProduceOutcome};
+use crate::metrics::limits::Limit;
 use crate::partition::append::{TargetCodec, rejection};
 use crate::partition::schema_ids::AcceptedIds;
 use crate::{Job, JobOwner};
@@ -53,6 +55,8 @@ struct Checks {
     target_codec: Option<TargetCodec>,
     needs_schema_ids: bool,
     known_ids: Option<Arc<AcceptedIds>>,
+    /// Whether the batch has grown in its conversion, and waits for disk space.
+    has_grown: bool,
 }
 
 impl Checks {
@@ -99,9 +103,27 @@ pub(crate) struct ValidationQueue {
 }
 
 impl ValidationQueue {
-    fn push(&mut self, waiting_batch: WaitingBatch, checks: Checks) {
+    /// Queues a batch, and charges it to the memory budget.
+    fn insert(
+        &mut self,
+        context: &mut ShardContext,
+        position: usize,
+        waiting_batch: WaitingBatch,
+        checks: Checks,
+    ) {
+        let charged_bytes = checks.charged_bytes(&waiting_batch.item.records) as u64;
+        context.memory.validating_bytes += charged_bytes;
+        self.charged_bytes += charged_bytes;
         *self.batch_counts.entry(waiting_batch.item.group).or_default() += 1;
-        self.waiting.push_back((waiting_batch, checks));
+        self.waiting.insert(position, (waiting_batch, checks));
+    }
+
+    /// Checks the disk space for a batch that has grown. The queue's charge is left out, because it only waits behind that batch.
+    fn admit_grown(&self, context: &mut ShardContext, item: &ProduceItem) -> Admission {
+        context.memory.validating_bytes -= self.charged_bytes;
+        let admission = context.admit_grown_batch(item);
+        context.memory.validating_bytes += self.charged_bytes;
+        admission
     }
 
     /// Returns the next job, or `None` while one is running.
@@ -148,6 +170,8 @@ pub struct ValidatedBatch {
     /// The validation result; `None` if the batch needed no validation.
     validated: Option<Result<(), BatchError>>,
     needs_schema_ids: bool,
+    /// Whether the batch is larger than when the disk space for it was checked.
+    has_grown: bool,
     /// What the batch still needs, if the job has ended before it.
     postponed: Option<Checks>,
 }
@@ -164,9 +188,11 @@ impl ValidateJob {
                     records,
                     validated: None,
                     needs_schema_ids: false,
+                    has_grown: false,
                     postponed: Some(checks),
                 };
             }
+            let input_len = records.len();
             let validated = checks.limits.map(|limits| {
                 let info = validate_produced(&records, &limits)?;
                 match &checks.target_codec {
@@ -178,7 +204,8 @@ impl ValidateJob {
             let needs_schema_ids =
                 checks.needs_schema_ids && !checks.known_ids.is_some_and(|ids| ids.cover(&records));
             output_bytes += records.len();
-            ValidatedBatch { records, validated, needs_schema_ids, postponed: None }
+            let has_grown = checks.has_grown || records.len() > input_len;
+            ValidatedBatch { records, validated, needs_schema_ids, has_grown, postponed: None }
         };
         self.0.into_iter().map(validate).collect()
     }
@@ -212,10 +239,7 @@ impl ClientRequests {
                 return self.check_schema_ids(context, waiting_batch, checks.needs_schema_ids);
             }
         }
-        let charged_bytes = checks.charged_bytes(&waiting_batch.item.records) as u64;
-        context.memory.validating_bytes += charged_bytes;
-        self.validation.charged_bytes += charged_bytes;
-        self.validation.push(waiting_batch, checks);
+        self.validation.insert(context, self.validation.waiting.len(), waiting_batch, checks);
         self.start_next_validation(context);
         None
     }
@@ -237,6 +261,12 @@ impl ClientRequests {
             if queue.is_overdrawn {
                 return;
             }
+        }
+        if let Some((first, Checks { has_grown: true, .. })) = queue.waiting.front()
+            && queue.in_flight.is_empty()
+            && matches!(queue.admit_grown(context, &first.item), Admission::Waits)
+        {
+            return;
         }
         if let Some(job) = self.validation.next_job() {
             context.start_job(JobOwner::Validation, Job::Open(job));
@@ -287,7 +317,7 @@ impl ClientRequests {
         assert_eq!(in_flight.len(), batches.len(), "a validation job returns every batch");
         let mut postponed_count = 0;
         for ((mut waiting_batch, charged_bytes), batch) in in_flight.into_iter().zip(batches) {
-            let ValidatedBatch { records, validated, needs_schema_ids, postponed } = batch;
+            let ValidatedBatch { records, validated, needs_schema_ids, has_grown, postponed } = batch;
             self.validation.is_overdrawn |= records.len() > charged_bytes;
             waiting_batch.item.records = records;
             if let Some(checks) = postponed {
@@ -301,15 +331,31 @@ impl ClientRequests {
                 continue;
             }
             let (slice, index) = (waiting_batch.slice, waiting_batch.index);
-            let outcome = match validated {
-                Some(Err(error)) => {
-                    Some(self.invalid_batch_outcome(context, waiting_batch.item.group, &error))
+            let group = waiting_batch.item.group;
+            if matches!(validated, Some(Ok(()))) {
+                waiting_batch.item.header = HeaderTrust::Checked;
+            }
+            let admission = match validated {
+                Some(Err(error)) => Admission::Fails(self.invalid_batch_outcome(context, group, &error)),
+                // ORDER: no batch overtakes one that waits.
+                _ if postponed_count > 0 => Admission::Waits,
+                _ if has_grown => self.validation.admit_grown(context, &waiting_batch.item),
+                _ => Admission::Fits,
+            };
+            let outcome = match admission {
+                Admission::Fits => self.check_schema_ids(context, waiting_batch, needs_schema_ids),
+                Admission::Fails(outcome) => Some(outcome),
+                Admission::LacksSpace => {
+                    context.record_limit_hit(Limit::DiskSpace, 1);
+                    context.expect_sequence_gaps(group);
+                    Some(ProduceOutcome::rejected(ErrorCode::KafkaStorageError))
                 }
-                Some(Ok(())) => {
-                    waiting_batch.item.header = HeaderTrust::Checked;
-                    self.check_schema_ids(context, waiting_batch, needs_schema_ids)
+                Admission::Waits => {
+                    let checks = Checks { needs_schema_ids, has_grown, ..Checks::default() };
+                    self.validation.insert(context, postponed_count, waiting_batch, checks);
+                    postponed_count += 1;
+                    None
                 }
-                None => self.check_schema_ids(context, waiting_batch, needs_schema_ids),
             };
             if let Some(outcome) = outcome {
                 self.complete_item(context, slice, index, outcome);

@@ -20,6 +20,12 @@ const RESEND_PAUSE_MS: u64 = 200;
 /// The same for an entry that will not fit until space is freed.
 const LASTING_RESEND_PAUSE_MS: u64 = 1_000;
 
+/// The assumed speed of preparing a WAL segment, from which the pause for an entry that waits for one follows.
+const PREPARED_BYTES_PER_MS: u64 = 256 << 10;
+
+/// The largest entry that may be accepted before its WAL segment exists. Batches of the default limit stay below it.
+const UNPREPARED_BYTES_MAX: usize = 2 << 20;
+
 /// Time for which a disk counts as full after a batch was too large for it, unless space is freed.
 const REJECTION_TTL_MS: u64 = 300_000;
 
@@ -82,6 +88,40 @@ impl ShardContext {
         !self.disk_space.is_suspect && bytes <= self.coordinator_space_bytes()
     }
 
+    /// Whether a separate WAL disk has a segment for an entry. If not, requests one. A segment that the entry needed after its
+    /// acceptance could not be denied, and might fill that disk.
+    fn has_segment_on_wal_disk(&mut self, bytes: usize) -> bool {
+        bytes <= UNPREPARED_BYTES_MAX
+            || self.disk_space.limits_wal
+            || self.wal.request_space_above_floor(bytes)
+    }
+
+    /// Whether the WAL can take a leader's entry of `bytes`. If not, the leader stays paused while its segment is prepared.
+    pub(crate) fn has_segment_for_entry(&mut self, bytes: usize) -> bool {
+        if bytes <= UNPREPARED_BYTES_MAX {
+            return true;
+        }
+        // Another large entry of this step may count on the same segment.
+        let received_bytes = self.driver.received_entry_bytes();
+        if self.has_segment_on_wal_disk(
+            bytes + if received_bytes > UNPREPARED_BYTES_MAX { received_bytes } else { 0 },
+        ) {
+            return true;
+        }
+        self.disk_space.awaits_segment_until_ms = self.now.mono_ms + 3 * LASTING_RESEND_PAUSE_MS;
+        self.pause_leaders(if self.disk_is_full() {
+            LASTING_RESEND_PAUSE_MS
+        } else {
+            bytes as u64 / PREPARED_BYTES_PER_MS
+        });
+        false
+    }
+
+    /// Whether a leader's entry has recently found no segment on a separate WAL disk.
+    pub(crate) fn awaits_wal_segment(&self) -> bool {
+        self.now.mono_ms < self.disk_space.awaits_segment_until_ms
+    }
+
     /// Whether a follower may accept an entry of `bytes`, with `space_bytes` as this shard's part of the free space. An entry
     /// that exceeds that part must get a WAL segment first, which the WAL's floor may deny. That floor is the only limit for
     /// the entries of coordinators.
@@ -98,16 +138,23 @@ impl ShardContext {
             return true;
         }
         let is_lasting = !is_exempt && self.exceeds_free_space(bytes as u64, floor_bytes);
-        let (space, now_ms) = (&mut self.disk_space, self.now.mono_ms);
-        let until_ms = now_ms + if is_lasting { LASTING_RESEND_PAUSE_MS } else { RESEND_PAUSE_MS };
-        if space.resume_after_ms <= now_ms || until_ms < space.resume_after_ms {
-            space.resume_after_ms = until_ms;
+        if is_lasting {
+            self.record_rejected_batch(bytes as u64);
         }
+        self.pause_leaders(if is_lasting { LASTING_RESEND_PAUSE_MS } else { RESEND_PAUSE_MS });
         if is_exempt {
-            space.resume_coordinators_after_ms = until_ms;
+            self.disk_space.resume_coordinators_after_ms = self.now.mono_ms + RESEND_PAUSE_MS;
         }
-        space.has_denied_batch = true;
+        self.disk_space.has_denied_batch = true;
         false
+    }
+
+    /// Delays the resumption of the paused leaders, unless an earlier time is set for it.
+    fn pause_leaders(&mut self, pause_ms: u64) {
+        let (space, now_ms) = (&mut self.disk_space, self.now.mono_ms);
+        if space.resume_after_ms <= now_ms || now_ms + pause_ms < space.resume_after_ms {
+            space.resume_after_ms = now_ms + pause_ms;
+        }
     }
 
     /// Decides whether the disk has space for a produced batch.
@@ -156,16 +203,32 @@ impl ShardContext {
         let wait = self.disk_space.batch_wait_ms.filter(|(_, last_ms)| now_ms <= last_ms + MEASURE_EVERY_MS);
         let since_ms = wait.map_or(now_ms, |(since_ms, _)| since_ms);
         self.disk_space.batch_wait_ms = Some((since_ms, now_ms));
-        let least_bytes = self.rejected_batch_bytes();
         let is_lasting = now_ms >= since_ms + BATCH_WAIT_MS
-            || least_bytes.is_some_and(|least_bytes| bytes >= least_bytes)
+            || self.rejected_batch_bytes().is_some_and(|least_bytes| bytes >= least_bytes)
             || self.exceeds_free_space(bytes, floor_bytes);
         if !is_recent || !is_lasting {
             return Admission::Waits;
         }
-        let least_bytes = least_bytes.map_or(bytes, |earlier| earlier.min(bytes));
-        self.disk_space.rejected_batch = Some((least_bytes, now_ms + REJECTION_TTL_MS));
+        self.record_rejected_batch(bytes);
         Admission::LacksSpace
+    }
+
+    /// Decides again about a batch that has grown in its conversion to the topic's codec.
+    pub(crate) fn admit_grown_batch(&mut self, item: &ProduceItem) -> Admission {
+        let admission = match self.admit_batch(item) {
+            Admission::Fits if !self.has_segment_on_wal_disk(item.records.len()) => Admission::Waits,
+            admission => admission,
+        };
+        if matches!(admission, Admission::Waits) && self.disk_is_full() {
+            Admission::LacksSpace
+        } else {
+            admission
+        }
+    }
+
+    fn record_rejected_batch(&mut self, bytes: u64) {
+        let least_bytes = self.rejected_batch_bytes().map_or(bytes, |earlier| earlier.min(bytes));
+        self.disk_space.rejected_batch = Some((least_bytes, self.now.mono_ms + REJECTION_TTL_MS));
     }
 
     /// Returns the size of a batch that was recently rejected and still would be. The disk then counts as full, so that other
@@ -191,6 +254,9 @@ impl ShardContext {
     /// Returns whether produce requests for a partition that this shard leads are rejected, because this
     /// node, or a follower needed for acknowledgement, is low on disk space.
     pub(crate) fn lacks_space_for(&self, group: RaftGroupId) -> bool {
+        if !self.disk_space.waiting_partitions.is_empty() && self.is_blocked_by_full_disk(group) {
+            return self.leader_partition(group).is_ok();
+        }
         if !self.is_any_disk_low() || self.leader_partition(group).is_err() {
             return false;
         }

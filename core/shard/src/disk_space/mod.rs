@@ -71,6 +71,8 @@ pub(super) struct DiskSpace {
     /// Since when, and when last, the oldest produced batch has found the space claimed by other batches.
     batch_wait_ms: Option<(u64, u64)>,
     claims: Claims,
+    /// Until when a leader's entry counts as waiting for a segment on a separate WAL disk.
+    awaits_segment_until_ms: u64,
     /// Whether a batch has found no space since the last measurement.
     has_denied_batch: bool,
     /// The coordinators' partitions whose leaders may be paused. They may resume before the others.
@@ -85,6 +87,8 @@ pub(super) struct DiskSpace {
     pub(super) resume_coordinators_after_ms: u64,
     /// Other nodes that are low on space, and the time of their last report.
     low_nodes: BTreeMap<NodeId, u64>,
+    /// The partitions whose uncommitted entries needed a follower with a full disk at the last check.
+    waiting_partitions: BTreeMap<RaftGroupId, reports::WaitingPartition>,
     /// When each other node last connected.
     connected_at_ms: BTreeMap<NodeId, u64>,
 }

@@ -4,7 +4,7 @@
 
 use chronik_net_codec::peer_protocol::DISK_SPACE_FROM;
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId};
 
 use super::{MEASURE_EVERY_MS, REPORT_TTL_MS};
 use crate::Event;
@@ -12,7 +12,47 @@ use crate::context::ShardContext;
 use crate::fitness::Impairment;
 use crate::message::PeerMessage;
 
+/// A partition that this shard leads, and whose quorum needs a follower with a full disk.
+#[derive(Debug)]
+pub(super) struct WaitingPartition {
+    commit: RaftIndex,
+    /// Whether it has committed nothing between two checks.
+    is_blocked: bool,
+}
+
 impl ShardContext {
+    /// Finds the partitions with an entry for which their followers have no space. Those followers stay in the ISR for
+    /// `replica.lag.time.max.ms`, and the entry must not hold up the shard's other partitions for so long. Called every second.
+    pub(crate) fn find_partitions_blocked_by_full_disks(&mut self) {
+        let earlier = std::mem::take(&mut self.disk_space.waiting_partitions);
+        let is_full = |node| {
+            self.health.of(node).impairment == Some(Impairment::DiskFull) || self.disk_space.is_low_on(node)
+        };
+        let has_full_node = self.nodes_up.iter().any(|node| is_full(*node));
+        if !self.disk_space.has_floors || earlier.is_empty() && !has_full_node {
+            return;
+        }
+        let check = |&group: &RaftGroupId| {
+            let commit = self.driver.commit(group).filter(|_| self.driver.uncommitted_bytes_of(group) > 0)?;
+            let before = earlier.get(&group).filter(|before| before.commit == commit);
+            let has_space =
+                |node: NodeId| node == self.node || self.nodes_up.contains(&node) && !is_full(node);
+            let has_quorum =
+                self.driver.is_quorum(group, |peer| self.node_of(group, peer).is_some_and(has_space));
+            // A disk counts as full only for a while after each attempt.
+            (!has_quorum || before.is_some_and(|before| before.is_blocked))
+                .then_some((group, WaitingPartition { commit, is_blocked: before.is_some() }))
+        };
+        let groups = self.partitions.keys().filter(|group| **group != RaftGroupId::METADATA);
+        self.disk_space.waiting_partitions = groups.filter_map(check).collect();
+    }
+
+    /// Whether a partition still has the entry for which its followers had no space at the last check.
+    pub(crate) fn is_blocked_by_full_disk(&self, group: RaftGroupId) -> bool {
+        let waiting = self.disk_space.waiting_partitions.get(&group);
+        waiting.is_some_and(|waiting| waiting.is_blocked && self.driver.commit(group) == Some(waiting.commit))
+    }
+
     /// Whether this node or another one is low on space.
     pub(crate) fn is_any_disk_low(&self) -> bool {
         self.disk_space.is_low || !self.disk_space.low_nodes.is_empty()

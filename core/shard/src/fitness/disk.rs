@@ -114,7 +114,10 @@ impl DiskMonitor {
             backlog_ms: std::mem::take(&mut self.backlog_ms),
             pending_ms: wal_ms.max(files_ms),
             is_stalled: !is_full && (wal_ms >= stall_ms(WAL_STALL_MS) || files_ms >= stall_ms(FILE_STALL_MS)),
-            is_full: is_full || context.rejected_batch_bytes().is_some(),
+            // The WAL's denial of a segment ends before the leader sends its entry again.
+            is_full: is_full
+                || context.rejected_batch_bytes().is_some()
+                || self.last_sample.is_full && context.awaits_wal_segment(),
         };
         self.extension_checks_remaining = self.extension_checks_remaining.saturating_sub(1);
         if self.extension_checks_remaining == 0 {

@@ -250,7 +250,11 @@ fn capacity_for(context: &mut ShardContext, group: RaftGroupId, message: &Messag
         context.disk_space.paused_coordinators.extend((capacity.bytes < bytes).then_some(group));
     }
     let largest_bytes = message.entries.iter().map(entry_bytes).max().unwrap_or(0);
-    capacity.takes_one = capacity.takes_one && context.admit_entry(group, largest_bytes, space_bytes);
+    capacity.takes_one = capacity.takes_one
+        && (capacity.bytes >= bytes || context.admit_entry(group, largest_bytes, space_bytes));
+    if !context.has_segment_for_entry(largest_bytes) {
+        capacity = MemoryCapacity { bytes: capacity.bytes.min(largest_bytes as u64 - 1), takes_one: false };
+    }
     if !context.disk_space.is_low() {
         return capacity;
     }
