@@ -39,7 +39,8 @@
 //!   followers that know a leader neither grant the pre-votes nor wake.
 //! - *A leader steps down before all members have accepted its offer.* This happens if its process was
 //!   paused, but too briefly for its peer connections to time out. The former leader soon requests votes,
-//!   which wakes its quiescent followers.
+//!   which wakes its quiescent followers. If it keeps granting another replica's requests instead, that replica wins a
+//!   pre-vote, and its requests for votes wake them.
 //! - *A member is unreachable.* The others may become quiescent without it if they form a quorum. It becomes
 //!   a straggler when the connection recovers.
 //! - *A replica is no longer a member.* Its messages do not wake the group.
@@ -195,7 +196,8 @@ impl Driver {
         }
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
         let is_vote_request = matches!(pre_step.kind, MsgRequestPreVote | MsgRequestVote);
-        if is_vote_request && group.node.raft.leader_id == pre_step.from.0 {
+        let has_won_pre_vote = pre_step.kind == MsgRequestVote && pre_step.term > group.node.raft.term;
+        if has_won_pre_vote || is_vote_request && group.node.raft.leader_id == pre_step.from.0 {
             return self.wake(slot);
         }
         let is_from_leader = matches!(pre_step.kind, MsgAppend | MsgHeartbeat | MsgSnapshot)

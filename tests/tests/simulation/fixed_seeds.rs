@@ -13,6 +13,14 @@ fn an_overloaded_leader_is_replaced() {
     }
 }
 
+/// In this run, the overloaded leader steps down while one follower is quiescent, and votes too late for the other.
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_quiescent_follower_helps_to_replace_an_overloaded_leader() {
+    run(&RunPlan::with_lasting_fault(951_032, LastingFault::Overloaded).with_shared_work())
+        .unwrap_or_else(|reason| panic!("{reason}"));
+}
+
 /// In this run, a node with another bucket hands over its partitions during the congestion.
 #[test]
 fn a_handover_for_the_store_is_not_blamed_on_congestion() {

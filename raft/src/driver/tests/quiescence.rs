@@ -301,6 +301,20 @@ fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
     assert_eq!(replica.out.messages[0].message.get_msg_type(), MessageType::MsgRequestPreVoteResponse);
 }
 
+/// The former leader is too slow for its votes to count, and each one that it grants delays its own campaign.
+#[test]
+fn quiescent_follower_is_woken_by_a_candidate_that_has_won_a_pre_vote() {
+    let mut replica = follower();
+    replica.step(quiesce_offer(2, 1)).unwrap();
+    replica.run_step();
+    for (term, is_quiescent) in [(3, true), (4, false)] {
+        let mut vote_request = message(MessageType::MsgRequestVote, term);
+        (vote_request.from, vote_request.index, vote_request.log_term) = (3, 2, 3);
+        replica.step(vote_request).unwrap();
+        assert_eq!(replica.driver.is_quiescent(GROUP), is_quiescent, "term {term}");
+    }
+}
+
 /// The leader was paused after its offer, failed its quorum check and stepped down. Its peer connections
 /// stayed up.
 #[test]
