@@ -290,8 +290,13 @@ impl World {
     }
 
     fn expect_no_condition(&self) -> Result<(), String> {
+        // Another bucket is a fault of the store, which may occur beside the lasting one.
+        let is_explained = |item: &Condition| {
+            item.is(Kind::StoreMissing) && self.has_other_bucket(node_number(NodeId(item.node)))
+        };
         self.health_conditions()
-            .first()
+            .iter()
+            .find(|item| !is_explained(item))
             .map_or(Ok(()), |item| Err(format!("node {} reports without a fault: {item}", item.node)))
     }
 
