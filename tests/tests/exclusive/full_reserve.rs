@@ -544,6 +544,8 @@ fn batches_that_grow_in_their_conversion_leave_space_for_groups() {
         (0..25_000u64).map(|number| format!("{:1000x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))),
     );
     let value = recompress(&batch(&values), Compression::Zstd, &levels, &caps).unwrap();
+    // The idle shards have not measured since the disk was filled.
+    std::thread::sleep(Duration::from_millis(2_100));
     let mut connection = node.broker.connect();
     let sent =
         Vec::from_iter((0..4).map(|index| connection.send_produce("wide", index, value.clone()).unwrap()));

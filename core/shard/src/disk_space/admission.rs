@@ -9,7 +9,7 @@ use chronik_wal::batch::BatchError;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{NodeId, RaftGroupId};
 
-use super::MEASURE_EVERY_MS;
+use super::{FAST_MEASURE_EVERY_MS, MEASURE_EVERY_MS};
 use crate::context::ShardContext;
 use crate::message::{HeaderTrust, ProduceItem, ProduceOutcome};
 use crate::partition::append::rejection;
@@ -23,8 +23,9 @@ const LASTING_RESEND_PAUSE_MS: u64 = 1_000;
 /// The assumed speed of preparing a WAL segment, from which the pause for an entry that waits for one follows.
 const PREPARED_BYTES_PER_MS: u64 = 256 << 10;
 
-/// The largest entry that may be accepted before its WAL segment exists. Batches of the default limit stay below it.
-const UNPREPARED_BYTES_MAX: usize = 2 << 20;
+/// The largest entry that may be accepted before its WAL segment exists, or after an old measurement. Batches of the default
+/// limit stay below it.
+const ORDINARY_BYTES_MAX: usize = 2 << 20;
 
 /// Time for which a disk counts as full after a batch was too large for it, unless space is freed.
 const REJECTION_TTL_MS: u64 = 300_000;
@@ -76,6 +77,11 @@ impl ShardContext {
         space.claims.try_hold(&self.remote.budgets.disk_space, bytes, limit_bytes, self.now.mono_ms)
     }
 
+    /// An idle shard has an old measurement, which other programs may have outdated.
+    fn has_recent_measurement(&self) -> bool {
+        self.disk_space.measured_at_ms.is_some_and(|at_ms| self.now.mono_ms <= at_ms + 2 * MEASURE_EVERY_MS)
+    }
+
     /// Whether a batch would be too large even if no other were pending.
     fn exceeds_free_space(&self, bytes: u64, floor_bytes: u64) -> bool {
         self.disk_space
@@ -91,20 +97,18 @@ impl ShardContext {
     /// Whether a separate WAL disk has a segment for an entry. If not, requests one. A segment that the entry needed after its
     /// acceptance could not be denied, and might fill that disk.
     fn has_segment_on_wal_disk(&mut self, bytes: usize) -> bool {
-        bytes <= UNPREPARED_BYTES_MAX
-            || self.disk_space.limits_wal
-            || self.wal.request_space_above_floor(bytes)
+        bytes <= ORDINARY_BYTES_MAX || self.disk_space.limits_wal || self.wal.request_space_above_floor(bytes)
     }
 
     /// Whether the WAL can take a leader's entry of `bytes`. If not, the leader stays paused while its segment is prepared.
     pub(crate) fn has_segment_for_entry(&mut self, bytes: usize) -> bool {
-        if bytes <= UNPREPARED_BYTES_MAX {
+        if bytes <= ORDINARY_BYTES_MAX {
             return true;
         }
         // Another large entry of this step may count on the same segment.
         let received_bytes = self.driver.received_entry_bytes();
         if self.has_segment_on_wal_disk(
-            bytes + if received_bytes > UNPREPARED_BYTES_MAX { received_bytes } else { 0 },
+            bytes + if received_bytes > ORDINARY_BYTES_MAX { received_bytes } else { 0 },
         ) {
             return true;
         }
@@ -126,6 +130,11 @@ impl ShardContext {
     /// that exceeds that part must get a WAL segment first, which the WAL's floor may deny. That floor is the only limit for
     /// the entries of coordinators.
     pub(crate) fn admit_entry(&mut self, group: RaftGroupId, bytes: usize, space_bytes: u64) -> bool {
+        if bytes > ORDINARY_BYTES_MAX && self.disk_space.uses_claims() && !self.has_recent_measurement() {
+            self.pause_leaders(FAST_MEASURE_EVERY_MS);
+            self.disk_space.has_denied_batch = true;
+            return false;
+        }
         let copies = if self.disk_space.has_floors { 2 } else { 1 };
         if copies * bytes as u64 <= space_bytes {
             return true;
@@ -163,8 +172,8 @@ impl ShardContext {
         if self.lacks_space_for(item.group) {
             return Admission::LacksSpace;
         }
-        let is_ordinary = item.records.len() as u64 <= self.limits.tail_bytes_max;
-        if !self.disk_space.has_floors || self.disk_space.is_plentiful && is_ordinary {
+        let fits_memory = item.records.len() as u64 <= self.limits.tail_bytes_max;
+        if !self.disk_space.has_floors || self.disk_space.is_plentiful && fits_memory {
             return Admission::Fits;
         }
         let admission = self.admit_to_scarce_space(item);
@@ -179,7 +188,10 @@ impl ShardContext {
         let bytes = size as u64;
         // Admitted batches that wait for their validation or for their partition have claimed nothing yet.
         let admitted_bytes = bytes + self.memory.validating_bytes + self.memory.held_bytes;
-        if 2 * admitted_bytes <= self.unclaimed_share_above(floor_bytes) {
+        let is_recent = self.has_recent_measurement();
+        if 2 * admitted_bytes <= self.unclaimed_share_above(floor_bytes)
+            && (is_recent || size <= ORDINARY_BYTES_MAX)
+        {
             return Admission::Fits;
         }
         if let Err(outcome) = self.leader_term(item.group) {
@@ -192,9 +204,6 @@ impl ShardContext {
         if size > limit && matches!(item.header, HeaderTrust::Known | HeaderTrust::Claimed) {
             return Admission::Fails(rejection(&BatchError::TooLarge { size, limit }));
         }
-        // An idle shard has an old measurement, which other programs may have outdated.
-        let is_recent =
-            self.disk_space.measured_at_ms.is_some_and(|at_ms| now_ms <= at_ms + 2 * MEASURE_EVERY_MS);
         if is_recent && self.try_hold_space(admitted_bytes, floor_bytes) {
             return Admission::Fits;
         }
