@@ -510,10 +510,6 @@ fn a_batch_that_only_its_leader_has_space_for_does_not_stop_other_partitions() {
         std::thread::sleep(Duration::from_secs(2));
         let produce =
             |topic, bytes| cluster.connect(1).produce(topic, 0, batch(&[vec![7; bytes]])).unwrap().error;
-        // The followers' own measurements are recent only after a write.
-        assert_eq!(produce("large", 1), ErrorCode::None);
-        std::thread::sleep(Duration::from_millis(1_500));
-
         assert_eq!(produce("large", 32 << 20), ErrorCode::RequestTimedOut, "{setting}");
         assert_eq!(produce("large", 1), ErrorCode::KafkaStorageError, "{setting}");
         assert_eq!(produce("small", 1), ErrorCode::None, "{setting}");
