@@ -300,7 +300,7 @@ impl Shard {
     /// Finds the partitions that cannot commit, and keeps them from holding up clients and the other partitions.
     fn check_offline_partitions(&mut self) {
         let (mut leaderless, mut stalled, mut followed) = (Vec::new(), Vec::new(), Vec::new());
-        self.context.find_partitions_blocked_by_full_disks();
+        self.context.check_full_followers();
         for partition in self.context.partitions.values() {
             if self.is_leaderless(partition) {
                 leaderless.push(partition.group);

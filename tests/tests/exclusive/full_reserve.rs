@@ -12,7 +12,7 @@ use chronik_tests::loopdisk::{LoopDisk, free_kib};
 use chronik_tests::process::eventually;
 use chronik_tests::program::run;
 use chronik_tests::records::batch;
-use chronik_tests::topics::{delete_records, try_create_replicated};
+use chronik_tests::topics::{delete_records, try_create_replicated, try_delete_records};
 use chronik_wal::compress::{Compression, CompressionLevels, DecompressCaps};
 use chronik_wal::records::recompress;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -554,4 +554,49 @@ fn batches_that_grow_in_their_conversion_leave_space_for_groups() {
     eventually("the batch is accepted", TIMEOUT, || {
         connection.produce("wide", 0, value.clone()).unwrap().error == ErrorCode::None
     });
+}
+
+/// The followers' space is taken by the partition's own records, and they are still above their reserve.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn deleting_records_frees_followers_that_have_no_space_for_a_batch() {
+    let _machine = lock::machine_exclusive();
+    // With one such follower, the batch and the deletion are committed without it.
+    for (nodes, error) in [(&[2, 3][..], ErrorCode::RequestTimedOut), (&[3], ErrorCode::None)] {
+        let Some(disks) = nodes.iter().map(|_| LoopDisk::mount(400)).collect::<Option<Vec<_>>>() else {
+            return;
+        };
+        let mut options = cluster::Options::default().shards(&[1, 2, 2]).without_leader_rebalance();
+        options.settings.push("disk_reserve = \"64MiB\"".into());
+        for (node, disk) in nodes.iter().zip(&disks) {
+            options = options.data_dir(*node, &disk.path().join("d"));
+        }
+        let mut cluster = Cluster::start_with("full-deletions", options);
+        let configs = [
+            ("max.message.bytes", "40000000"),
+            ("segment.bytes", "40000000"),
+            ("file.delete.delay.ms", "0"),
+            ("min.insync.replicas", "3"),
+        ];
+        cluster.create_on_nodes("large", &[&[1, 2, 3]], &configs);
+        cluster.wait_in_sync("large", FORMATION_TIMEOUT);
+        assert_eq!(cluster.leader("large", 0), 1);
+        let produce = |bytes| cluster.connect(1).produce("large", 0, batch(&[vec![7; bytes]])).unwrap().error;
+        (0..100).for_each(|_| assert_eq!(produce(900_000), ErrorCode::None));
+        cluster.run_command("topic alter large --config min.insync.replicas=2");
+        // By then, the records are in their files.
+        std::thread::sleep(Duration::from_secs(3));
+        let _fillers = Vec::from_iter(disks.iter().map(|disk| disk.fill(92 << 10)));
+        std::thread::sleep(Duration::from_secs(2));
+        assert_eq!(produce(38_000_000), error);
+
+        eventually("the records are deleted", TIMEOUT, || {
+            try_delete_records(&mut cluster.connect(1), "large", 100).0 == 0
+        });
+        eventually("every replica has the batch", TIMEOUT, || {
+            let series = "chronik_partition_log_end_offset{topic=\"large\"";
+            nodes.iter().all(|node| metric(&cluster.admin_address(*node), series) == 101.0)
+        });
+        eventually("the partition accepts records again", TIMEOUT, || produce(1) == ErrorCode::None);
+    }
 }

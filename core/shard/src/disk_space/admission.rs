@@ -3,7 +3,8 @@
 //! A batch needs space twice: in the WAL and in its partition's file. One that exceeds its shard's part of the free space
 //! holds that space for the whole node (`claims.rs`) before it asks the WAL for a segment.
 //!
-//! Invariant: what all shards admit together leaves half of the reserve on a leader, and 3/8 of it on a follower.
+//! Invariant: what all shards admit together leaves half of the reserve on a leader, and 3/8 of it on a follower, unless a
+//! deletion depends on it.
 
 use chronik_wal::batch::BatchError;
 use chronik_wal::planted::{Bug, is_planted};
@@ -128,7 +129,7 @@ impl ShardContext {
 
     /// Whether a follower may accept an entry of `bytes`, with `space_bytes` as this shard's part of the free space. An entry
     /// that exceeds that part must get a WAL segment first, which the WAL's floor may deny. That floor is the only limit for
-    /// the entries of coordinators.
+    /// the entries of coordinators, and for one that a deletion waits behind.
     pub(crate) fn admit_entry(&mut self, group: RaftGroupId, bytes: usize, space_bytes: u64) -> bool {
         if bytes > ORDINARY_BYTES_MAX && self.disk_space.uses_claims() && !self.has_recent_measurement() {
             self.pause_leaders(FAST_MEASURE_EVERY_MS);
@@ -140,7 +141,8 @@ impl ShardContext {
             return true;
         }
         let floor_bytes = self.follower_floor_bytes();
-        let is_exempt = !self.disk_space.has_floors || self.is_coordinator_group(group);
+        let is_exempt =
+            !self.disk_space.has_floors || self.is_coordinator_group(group) || self.holds_up_deletion(group);
         if (is_exempt || self.try_hold_space(bytes as u64, floor_bytes))
             && self.wal.request_space_above_floor(bytes)
         {

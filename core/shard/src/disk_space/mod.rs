@@ -89,6 +89,8 @@ pub(super) struct DiskSpace {
     low_nodes: BTreeMap<NodeId, u64>,
     /// The partitions whose uncommitted entries needed a follower with a full disk at the last check.
     waiting_partitions: BTreeMap<RaftGroupId, reports::WaitingPartition>,
+    /// Until when a deletion counts as waiting for each of this shard's followers.
+    awaited_until_ms: BTreeMap<RaftGroupId, u64>,
     /// When each other node last connected.
     connected_at_ms: BTreeMap<NodeId, u64>,
 }

@@ -3,6 +3,7 @@
 //! Invariant: a report expires, so a node that stays low repeats it after each measurement on shard 0.
 
 use chronik_net_codec::peer_protocol::DISK_SPACE_FROM;
+use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId};
 
@@ -11,6 +12,10 @@ use crate::Event;
 use crate::context::ShardContext;
 use crate::fitness::Impairment;
 use crate::message::PeerMessage;
+
+/// The offset of a [`PeerMessage::LogStart`] that reports a deletion behind an entry which the follower has not accepted. It
+/// moves no log start, so older versions ignore it.
+const DELETION_WAITS: KafkaOffset = KafkaOffset(0);
 
 /// A partition that this shard leads, and whose quorum needs a follower with a full disk.
 #[derive(Debug)]
@@ -21,15 +26,56 @@ pub(super) struct WaitingPartition {
 }
 
 impl ShardContext {
+    /// Keeps followers with full disks from holding up other partitions and deletions. Called every second.
+    pub(crate) fn check_full_followers(&mut self) {
+        if !self.disk_space.has_floors {
+            return;
+        }
+        self.find_blocked_partitions();
+        let blocked = self.disk_space.waiting_partitions.keys().copied();
+        for group in Vec::from_iter(blocked.filter(|group| self.has_blocked_deletion(*group))) {
+            let members = self.partitions[&group].members.iter().map(|member| member.node);
+            for node in Vec::from_iter(members.filter(|node| self.nodes_up.contains(node))) {
+                if !self.has_protocol_version_below(node, DISK_SPACE_FROM) {
+                    self.send_to_node(node, PeerMessage::LogStart { group, offset: DELETION_WAITS });
+                }
+            }
+        }
+        // A disk that is only too small for a batch sends no reports.
+        let is_unreported = |node: &&NodeId| {
+            self.health.of(**node).impairment == Some(Impairment::DiskFull)
+                && !self.disk_space.is_low_on(**node)
+        };
+        for node in Vec::from_iter(self.nodes_up.iter().filter(is_unreported).copied()) {
+            self.share_log_starts_with(node);
+        }
+    }
+
+    /// Whether an entry that may free space waits behind one for which the followers have no space.
+    fn has_blocked_deletion(&self, group: RaftGroupId) -> bool {
+        let (Some(tail), Some(commit)) = (self.driver.tail(group), self.driver.commit(group)) else {
+            return false;
+        };
+        self.is_blocked_by_full_disk(group)
+            && tail
+                .entries(commit.next().max(tail.first_index()), tail.last_index().next(), u64::MAX)
+                .any(|entry| matches!(entry.kind, EntryKind::LogStart | EntryKind::Tiered))
+    }
+
+    /// Whether this follower's leader has recently reported such an entry.
+    pub(super) fn holds_up_deletion(&self, group: RaftGroupId) -> bool {
+        self.disk_space.awaited_until_ms.get(&group).is_some_and(|until_ms| self.now.mono_ms < *until_ms)
+    }
+
     /// Finds the partitions with an entry for which their followers have no space. Those followers stay in the ISR for
-    /// `replica.lag.time.max.ms`, and the entry must not hold up the shard's other partitions for so long. Called every second.
-    pub(crate) fn find_partitions_blocked_by_full_disks(&mut self) {
+    /// `replica.lag.time.max.ms`, and the entry must not hold up the shard's other partitions for so long.
+    fn find_blocked_partitions(&mut self) {
         let earlier = std::mem::take(&mut self.disk_space.waiting_partitions);
         let is_full = |node| {
             self.health.of(node).impairment == Some(Impairment::DiskFull) || self.disk_space.is_low_on(node)
         };
         let has_full_node = self.nodes_up.iter().any(|node| is_full(*node));
-        if !self.disk_space.has_floors || earlier.is_empty() && !has_full_node {
+        if earlier.is_empty() && !has_full_node {
             return;
         }
         let check = |&group: &RaftGroupId| {
@@ -101,9 +147,13 @@ impl ShardContext {
         }
         let now_ms = self.now.mono_ms;
         let before_ms = self.disk_space.low_nodes.insert(node, now_ms);
-        if before_ms.is_some_and(|at_ms| now_ms < at_ms + MEASURE_EVERY_MS / 2)
-            || is_planted(Bug::LogStartNotShared)
-        {
+        if before_ms.is_none_or(|at_ms| now_ms >= at_ms + MEASURE_EVERY_MS / 2) {
+            self.share_log_starts_with(node);
+        }
+    }
+
+    fn share_log_starts_with(&mut self, node: NodeId) {
+        if is_planted(Bug::LogStartNotShared) {
             return;
         }
         for (group, peer) in self.replicas_on(node) {
@@ -130,6 +180,11 @@ impl ShardContext {
             .leader_hint(group)
             .filter(|_| group != RaftGroupId::METADATA && self.leader_partition(group).is_err())?;
         let partition = self.partitions.get_mut(&group).filter(|_| leader.node == from)?;
+        if offset == DELETION_WAITS {
+            let (awaited, now_ms) = (&mut self.disk_space.awaited_until_ms, self.now.mono_ms);
+            awaited.retain(|_, until_ms| now_ms < *until_ms);
+            awaited.insert(group, now_ms + REPORT_TTL_MS);
+        }
         let offset = offset.min(partition.high_watermark);
         partition.move_log_start(offset).then_some(offset)
     }
