@@ -36,6 +36,9 @@ impl Shard {
                     "the disk of node {node} is too near disk_reserve for a batch of {bytes} bytes, so the \
                      node rejects such batches"
                 ),
+                None if !self.context.disk_space.is_low() && self.context.is_wal_disk_full() => format!(
+                    "the disk of wal_dir on node {node} has no space for a WAL segment, so the node rejects records"
+                ),
                 None => format!(
                     "the disk of node {node} has no space above disk_reserve, so the node rejects records"
                 ),

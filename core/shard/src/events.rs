@@ -341,6 +341,8 @@ pub(crate) enum JobOwner {
     Wal,
     /// A measurement of free disk space.
     FreeSpace,
+    /// The same for a separate WAL disk.
+    WalFreeSpace,
     /// Decompression and validation of batches before they are proposed.
     Validation,
     /// A read-ahead for a consumer's next fetch, identified by its number.

@@ -509,6 +509,9 @@ impl Shard {
             (JobOwner::FreeSpace, JobDone::FreeSpace(free_bytes)) => {
                 self.context.on_disk_space_measured(free_bytes)
             }
+            (JobOwner::WalFreeSpace, JobDone::FreeSpace(free_bytes)) => {
+                self.context.on_wal_disk_measured(free_bytes)
+            }
             (JobOwner::Validation, JobDone::Opened(batches)) => {
                 self.clients.on_validated(&mut self.context, batches)
             }

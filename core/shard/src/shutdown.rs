@@ -101,6 +101,7 @@ impl Shard {
                 owner,
                 JobOwner::Wal
                     | JobOwner::FreeSpace
+                    | JobOwner::WalFreeSpace
                     | JobOwner::SegmentDeletion
                     | JobOwner::ReplacedFilesDeletion
                     | JobOwner::Upload

@@ -514,6 +514,14 @@ fn a_batch_that_only_its_leader_has_space_for_does_not_stop_other_partitions() {
         assert_eq!(produce("large", 1), ErrorCode::KafkaStorageError, "{setting}");
         assert_eq!(produce("small", 1), ErrorCode::None, "{setting}");
         assert!(cluster.log(2).contains("the disk of this node is full"), "{setting}");
+        let cause = if setting == "wal_dir" {
+            "the disk of wal_dir on node 2"
+        } else {
+            "the disk of node 2 is too near"
+        };
+        eventually(cause, TIMEOUT, || {
+            cluster.health(2).is_some_and(|health| health.body.to_string().contains(cause))
+        });
         for disk in &disks {
             assert!(free_kib(&disk.path()) > 12 << 10, "{setting}: {} KiB", free_kib(&disk.path()));
         }
@@ -572,12 +580,8 @@ fn deleting_records_frees_followers_that_have_no_space_for_a_batch() {
             options = options.data_dir(*node, &disk.path().join("d"));
         }
         let mut cluster = Cluster::start_with("full-deletions", options);
-        let configs = [
-            ("max.message.bytes", "40000000"),
-            ("segment.bytes", "40000000"),
-            ("file.delete.delay.ms", "0"),
-            ("min.insync.replicas", "3"),
-        ];
+        let configs =
+            [("max.message.bytes", "40000000"), ("segment.bytes", "40000000"), ("min.insync.replicas", "3")];
         cluster.create_on_nodes("large", &[&[1, 2, 3]], &configs);
         cluster.wait_in_sync("large", FORMATION_TIMEOUT);
         assert_eq!(cluster.leader("large", 0), 1);

@@ -19,14 +19,11 @@ use crate::partition::append::rejection;
 const RESEND_PAUSE_MS: u64 = 200;
 
 /// The same for an entry that will not fit until space is freed.
-const LASTING_RESEND_PAUSE_MS: u64 = 1_000;
-
-/// The assumed speed of preparing a WAL segment, from which the pause for an entry that waits for one follows.
-const PREPARED_BYTES_PER_MS: u64 = 256 << 10;
+pub(super) const LASTING_RESEND_PAUSE_MS: u64 = 1_000;
 
 /// The largest entry that may be accepted before its WAL segment exists, or after an old measurement. Batches of the default
 /// limit stay below it.
-const ORDINARY_BYTES_MAX: usize = 2 << 20;
+pub(super) const ORDINARY_BYTES_MAX: usize = 2 << 20;
 
 /// Time for which a disk counts as full after a batch was too large for it, unless space is freed.
 const REJECTION_TTL_MS: u64 = 300_000;
@@ -95,38 +92,6 @@ impl ShardContext {
         !self.disk_space.is_suspect && bytes <= self.coordinator_space_bytes()
     }
 
-    /// Whether a separate WAL disk has a segment for an entry. If not, requests one. A segment that the entry needed after its
-    /// acceptance could not be denied, and might fill that disk.
-    fn has_segment_on_wal_disk(&mut self, bytes: usize) -> bool {
-        bytes <= ORDINARY_BYTES_MAX || self.disk_space.limits_wal || self.wal.request_space_above_floor(bytes)
-    }
-
-    /// Whether the WAL can take a leader's entry of `bytes`. If not, the leader stays paused while its segment is prepared.
-    pub(crate) fn has_segment_for_entry(&mut self, bytes: usize) -> bool {
-        if bytes <= ORDINARY_BYTES_MAX {
-            return true;
-        }
-        // Another large entry of this step may count on the same segment.
-        let received_bytes = self.driver.received_entry_bytes();
-        if self.has_segment_on_wal_disk(
-            bytes + if received_bytes > ORDINARY_BYTES_MAX { received_bytes } else { 0 },
-        ) {
-            return true;
-        }
-        self.disk_space.awaits_segment_until_ms = self.now.mono_ms + 3 * LASTING_RESEND_PAUSE_MS;
-        self.pause_leaders(if self.disk_is_full() {
-            LASTING_RESEND_PAUSE_MS
-        } else {
-            bytes as u64 / PREPARED_BYTES_PER_MS
-        });
-        false
-    }
-
-    /// Whether a leader's entry has recently found no segment on a separate WAL disk.
-    pub(crate) fn awaits_wal_segment(&self) -> bool {
-        self.now.mono_ms < self.disk_space.awaits_segment_until_ms
-    }
-
     /// Whether a follower may accept an entry of `bytes`, with `space_bytes` as this shard's part of the free space. An entry
     /// that exceeds that part must get a WAL segment first, which the WAL's floor may deny. That floor is the only limit for
     /// the entries of coordinators, and for one that a deletion waits behind.
@@ -161,7 +126,7 @@ impl ShardContext {
     }
 
     /// Delays the resumption of the paused leaders, unless an earlier time is set for it.
-    fn pause_leaders(&mut self, pause_ms: u64) {
+    pub(super) fn pause_leaders(&mut self, pause_ms: u64) {
         let (space, now_ms) = (&mut self.disk_space, self.now.mono_ms);
         if space.resume_after_ms <= now_ms || now_ms + pause_ms < space.resume_after_ms {
             space.resume_after_ms = now_ms + pause_ms;
@@ -265,7 +230,7 @@ impl ShardContext {
     /// Returns whether produce requests for a partition that this shard leads are rejected, because this
     /// node, or a follower needed for acknowledgement, is low on disk space.
     pub(crate) fn lacks_space_for(&self, group: RaftGroupId) -> bool {
-        if !self.disk_space.waiting_partitions.is_empty() && self.is_blocked_by_full_disk(group) {
+        if self.is_blocked_by_full_disk(group) {
             return self.leader_partition(group).is_ok();
         }
         if !self.is_any_disk_low() || self.leader_partition(group).is_err() {

@@ -17,11 +17,12 @@
 //! A reserve of zero disables all of this.
 //!
 //! This file measures the free space. `admission.rs` decides what fits, `claims.rs` counts what the node's shards have yet to
-//! write, and `reports.rs` exchanges the state with other nodes.
+//! write, `reports.rs` exchanges the state with other nodes, and `wal_disk.rs` covers a WAL on a separate disk.
 
 mod admission;
 mod claims;
 mod reports;
+mod wal_disk;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,8 +72,7 @@ pub(super) struct DiskSpace {
     /// Since when, and when last, the oldest produced batch has found the space claimed by other batches.
     batch_wait_ms: Option<(u64, u64)>,
     claims: Claims,
-    /// Until when a leader's entry counts as waiting for a segment on a separate WAL disk.
-    awaits_segment_until_ms: u64,
+    wal_disk: wal_disk::WalDisk,
     /// Whether a batch has found no space since the last measurement.
     has_denied_batch: bool,
     /// The coordinators' partitions whose leaders may be paused. They may resume before the others.

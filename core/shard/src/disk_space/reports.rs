@@ -51,7 +51,8 @@ impl ShardContext {
         }
     }
 
-    /// Whether an entry that may free space waits behind one for which the followers have no space.
+    /// Whether an entry that may free space waits behind one for which the followers have no space. The entry of an upload
+    /// counts, because local segments are deleted only after it.
     fn has_blocked_deletion(&self, group: RaftGroupId) -> bool {
         let (Some(tail), Some(commit)) = (self.driver.tail(group), self.driver.commit(group)) else {
             return false;
@@ -85,8 +86,9 @@ impl ShardContext {
                 |node: NodeId| node == self.node || self.nodes_up.contains(&node) && !is_full(node);
             let has_quorum =
                 self.driver.is_quorum(group, |peer| self.node_of(group, peer).is_some_and(has_space));
+            let has_full_replica = self.partitions[&group].members.iter().any(|member| is_full(member.node));
             // A disk counts as full only for a while after each attempt.
-            (!has_quorum || before.is_some_and(|before| before.is_blocked))
+            (has_full_replica && !has_quorum || before.is_some_and(|before| before.is_blocked))
                 .then_some((group, WaitingPartition { commit, is_blocked: before.is_some() }))
         };
         let groups = self.partitions.keys().filter(|group| **group != RaftGroupId::METADATA);

@@ -26,7 +26,8 @@ impl Storage {
     pub(crate) fn check_retention(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         // If the disk is low on space, unlink the files without waiting for `file.delete.delay.ms`.
-        let due_ms = if context.disk_space.is_low() { u64::MAX } else { now_ms };
+        let needs_space = context.disk_space.is_low() || context.rejected_batch_bytes().is_some();
+        let due_ms = if needs_space { u64::MAX } else { now_ms };
         // One pass, because thousands of idle partitions do not fit in the CPU's caches.
         let (mut unlinks, mut trimmed_groups, mut producers, mut aborted) = (Vec::new(), Vec::new(), 0, 0);
         for (group, partition) in &mut context.partitions {
