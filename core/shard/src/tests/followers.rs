@@ -71,6 +71,25 @@ fn consumer_is_redirected_to_an_in_sync_replica_in_its_rack() {
     assert_eq!(outcome_after_kill.preferred, None, "a replica that left the ISR is not preferred");
 }
 
+/// librdkafka resets its offset only after this error from the leader.
+#[test]
+fn an_offset_below_the_log_start_is_rejected_and_not_redirected() {
+    let mut cluster = rack_aware_cluster();
+    let group = cluster.create_topic(TOPIC, 1, &[]);
+    let leader = cluster.wait_for_leader(group);
+    let rack_replica = cluster.other_running_nodes(leader)[0];
+    for _ in 0..2 {
+        cluster.produce(leader, group, small_batch(), Acks::All);
+    }
+    super::resets::delete_before(&mut cluster, leader, group, 1);
+    for (offset, error, preferred) in
+        [(0, ErrorCode::OffsetOutOfRange, None), (1, ErrorCode::None, Some(NodeId(rack_replica)))]
+    {
+        let outcome = fetch_from(&mut cluster, leader, fetch_item(group, offset), rack_of(rack_replica));
+        assert_eq!((outcome.error, outcome.preferred), (error, preferred), "offset {offset}");
+    }
+}
+
 #[test]
 fn clients_are_sent_to_another_replica_only_where_it_is_configured() {
     let mut cluster = cluster_with_racks(ConfigMap::new());

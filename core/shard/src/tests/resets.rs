@@ -103,7 +103,7 @@ fn snapshot_over_old_segments(cluster: &mut Cluster) -> (RaftGroupId, i32, i32) 
     (group, leader, follower)
 }
 
-fn delete_before(cluster: &mut Cluster, leader: i32, group: RaftGroupId, before: i64) {
+pub(super) fn delete_before(cluster: &mut Cluster, leader: i32, group: RaftGroupId, before: i64) {
     let items = vec![DeleteItem { group, before: KafkaOffset(before) }];
     let deleted = cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
     assert!(matches!(deleted, Reply::Deleted(outcomes) if outcomes[0] == Ok(KafkaOffset(before))));

@@ -386,7 +386,8 @@ impl ClientRequests {
             |node: &NodeId| brokers.get(node).and_then(|broker| broker.rack.as_deref()) == Some(rack);
         if !context.config.rack_aware_replica_selector
             || is_in_client_rack(&context.node)
-            || offset > partition.high_watermark
+            // librdkafka asks the leader again after a follower's OFFSET_OUT_OF_RANGE, and needs that error from it.
+            || !(partition.log_start..=partition.high_watermark).contains(&offset)
         {
             return None;
         }
