@@ -280,7 +280,7 @@ impl ShardContext {
     }
 
     /// Returns the bytes in memory that clients have sent and that no tail counts yet.
-    fn pending_produce_bytes(&self) -> u64 {
+    pub(super) fn pending_produce_bytes(&self) -> u64 {
         let memory = &self.memory;
         memory.proposed_bytes + memory.held_bytes + memory.validating_bytes
     }

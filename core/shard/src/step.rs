@@ -338,6 +338,7 @@ impl Shard {
         let waits = self.coordinators.restart_metadata_waits(&mut self.context);
         waits.into_iter().for_each(|wait| self.request_metadata(wait));
         self.storage.check_retention(&mut self.context);
+        self.context.shrink_wal();
         self.refresh_outdated_metadata();
         self.storage.scrub_due(&mut self.context);
         if self.context.limits.tiering.is_some() {

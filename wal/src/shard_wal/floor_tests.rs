@@ -301,3 +301,41 @@ fn a_write_gets_its_segment_although_short_segments_have_grown_since_one_was_pre
     rig.drain().unwrap();
     assert!(append_when_accepted(&mut rig, 20_000, ShardWal::request_space_for_own_write));
 }
+
+/// The entry may have been written into its segment, or have never come again.
+#[test]
+fn an_idle_wal_frees_an_oversized_segment() {
+    const BYTES: usize = 10 << 20;
+    for (is_written, is_low) in [(true, true), (true, false), (false, true), (false, false)] {
+        let (mut rig, config) = rig_below_its_floor();
+        rig.wal.set_free_space_floor(1 << 20);
+        rig.wal.set_disk_low(is_low);
+        rig.append(A, 100);
+        rig.drain().unwrap();
+        while !rig.wal.request_space_above_floor(BYTES) {
+            rig.prepare_segment().unwrap();
+        }
+        assert!(rig.wal.has_segment_for(BYTES));
+        if is_written {
+            rig.append(A, BYTES);
+            rig.drain().unwrap();
+            rig.remove(A);
+        }
+        let run = |rig: &mut Rig, seconds| {
+            for _ in 0..seconds {
+                rig.now_ms += 1_000;
+                rig.prepare_segment().unwrap();
+                rig.wal.shrink(true);
+                rig.wal.idle_tick(rig.now_ms);
+                rig.drain().unwrap();
+                rig.recycle().unwrap();
+            }
+        };
+        run(&mut rig, 3);
+        assert!(is_written || rig.wal.has_oversized_segment(), "a leader may still send the entry");
+        run(&mut rig, 20);
+        assert!(!rig.wal.has_oversized_segment(), "written: {is_written}, low: {is_low}");
+        assert!(rig.disk.used_bytes() < BYTES as u64, "written: {is_written}, low: {is_low}");
+        assert!(recover(&rig.disk, &config).unwrap().damage.is_empty());
+    }
+}

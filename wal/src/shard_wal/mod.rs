@@ -48,6 +48,7 @@ mod open;
 mod preparation;
 mod recycle;
 mod segments;
+mod shrinking;
 mod sizing;
 mod wal_write;
 
@@ -117,6 +118,7 @@ pub struct ShardWal {
     idle_since_ms: Option<u64>,
     checkpoint: Option<LastCheckpoint>,
     passes: RecyclingPasses,
+    shrinking: shrinking::Shrinking,
 }
 
 impl ShardWal {
@@ -374,6 +376,7 @@ impl ShardWal {
     /// Ends the current segment. The end frame gets its own WAL write, in the block reserved for it, so that
     /// earlier frames do not wait for the next segment.
     fn end_segment(&mut self, required_len: u64) {
+        self.record_segment_end(required_len);
         if !self.open_write.frames.is_empty() {
             self.seal();
         }

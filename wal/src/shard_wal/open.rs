@@ -97,6 +97,7 @@ impl ShardWal {
             idle_since_ms: None,
             checkpoint: None,
             passes: RecyclingPasses::default(),
+            shrinking: Default::default(),
             config,
         })
     }

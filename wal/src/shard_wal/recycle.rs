@@ -96,11 +96,12 @@ pub enum ReleaseError {
 
 impl ShardWal {
     /// Whether the oldest segment should be released. That is the case if more full segments are live than
-    /// configured, if the write rate is low, if the WAL is at its size limit, or if the disk is low on space.
+    /// configured, if the write rate is low, if the WAL is at its size limit or shrinking, or if the disk is low on space.
     #[must_use]
     pub fn should_recycle(&self) -> bool {
         let full_segment_count = self.segments.live_count() - 1;
-        let should_save_space = !self.write_load.is_busy || self.write_load.is_disk_low;
+        let should_save_space =
+            !self.write_load.is_busy || self.write_load.is_disk_low || self.shrinking.is_active;
         // The short segments of a growing WAL count by their size, because each release syncs partition files.
         let has_surplus = full_segment_count > self.config.segments_kept
             && (self.config.busy_bytes == 0

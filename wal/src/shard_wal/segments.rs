@@ -105,6 +105,11 @@ impl Segments {
         self.live.front().expect("there is always a current segment")
     }
 
+    /// Returns the live, prepared and retired segments.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Segment> {
+        self.live.iter().chain(&self.prepared).chain(&self.retired)
+    }
+
     pub(crate) fn live_count(&self) -> usize {
         self.live.len()
     }
@@ -423,7 +428,21 @@ impl ShardWal {
         }
     }
 
+    /// Whether the space for an entry of `bytes` is already allocated in one segment. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_segment_for(&self, bytes: usize) -> bool {
+        let required_len = segment_len_for(bytes + FRAME_HEADER_BYTES);
+        self.fits(bytes + FRAME_HEADER_BYTES)
+            || self
+                .segments
+                .prepared
+                .iter()
+                .any(|segment| segment.sequence > self.open_write.sequence && segment.len >= required_len)
+    }
+
     fn request_segment(&mut self, required_len: u64) -> bool {
+        self.record_needed_len(required_len);
         let open_write = &self.open_write;
         let used_bytes = open_write.position + padded_write_len(open_write.body_len) as u64;
         // After a denial, another request would keep the WAL from preparing the short segment that it needs.
@@ -432,10 +451,11 @@ impl ShardWal {
                 && self.segments.request_len(required_len, open_write.sequence))
     }
 
-    /// Whether a request was denied, and a short segment would free more than it takes, by removing the retired ones.
+    /// Whether the WAL is shrinking or a request was denied, and a short segment would free more than it takes, by removing the retired ones.
     fn has_retired_space(&self) -> bool {
         let retired_bytes = || self.segments.retired.iter().map(|segment| segment.len).sum::<u64>();
-        self.write_load.is_request_denied && retired_bytes() > 2 * self.short_segment_len()
+        (self.write_load.is_request_denied || self.shrinking.is_active)
+            && retired_bytes() > 2 * self.short_segment_len()
     }
 
     fn needs_new_segment(&self) -> bool {
@@ -445,7 +465,11 @@ impl ShardWal {
         let open_write = &self.open_write;
         let remaining_bytes =
             open_write.segment_len.saturating_sub(open_write.position + open_write.body_len as u64);
-        if self.segments.prepared_count_after(open_write.sequence).is_none() {
+        if self
+            .segments
+            .prepared_count_after(open_write.sequence)
+            .is_none_or(|count| count == 0 && self.must_leave_segment())
+        {
             return true;
         }
         let WalConfig { segment_bytes, reserve_bytes, .. } = self.config;
@@ -484,6 +508,12 @@ impl ShardWal {
                 Urgency::CheckpointWaiting
             }
             _ if is_missing(self.open_write.sequence) => Urgency::FramesWaiting,
+            // The successor of an oversized segment frees more than it takes.
+            _ if self.must_leave_segment()
+                && self.segments.prepared_count_after(self.open_write.sequence) == Some(0) =>
+            {
+                Urgency::CheckpointWaiting
+            }
             _ => Urgency::InAdvance,
         }
     }

@@ -172,8 +172,8 @@ impl ShardWal {
     /// Returns the length of a segment that is prepared in advance, following a segment of `previous_len`.
     pub(super) fn next_segment_len(&self, previous_len: u64, is_new_slot: bool) -> u64 {
         let WalConfig { segment_bytes, busy_bytes, .. } = self.config;
-        let may_stay_short =
-            !self.write_load.is_busy || (self.write_load.is_disk_low && !self.is_urgent.get());
+        let may_stay_short = !self.write_load.is_busy
+            || ((self.write_load.is_disk_low || self.shrinking.is_active) && !self.is_urgent.get());
         match (is_new_slot, busy_bytes) {
             (_, 0) | (false, _) => segment_bytes,
             _ if may_stay_short => self.short_segment_len(),

@@ -75,7 +75,7 @@ pub(super) struct DiskSpace {
     wal_disk: wal_disk::WalDisk,
     /// Whether a batch has found no space since the last measurement.
     has_denied_batch: bool,
-    /// The coordinators' partitions whose leaders may be paused. They may resume before the others.
+    /// The coordinators' and the awaited partitions whose leaders may be paused. They may resume before the others.
     pub(super) paused_coordinators: BTreeSet<RaftGroupId>,
     /// Whether the growth of files stops at floors within the reserve, as on every node with a reserve.
     has_floors: bool,
@@ -89,7 +89,7 @@ pub(super) struct DiskSpace {
     low_nodes: BTreeMap<NodeId, u64>,
     /// The partitions whose uncommitted entries needed a follower with a full disk at the last check.
     waiting_partitions: BTreeMap<RaftGroupId, reports::WaitingPartition>,
-    /// Until when a deletion counts as waiting for each of this shard's followers.
+    /// Until when a deletion or an election counts as waiting for each of this shard's followers.
     awaited_until_ms: BTreeMap<RaftGroupId, u64>,
     /// When each other node last connected.
     connected_at_ms: BTreeMap<NodeId, u64>,
@@ -279,20 +279,32 @@ impl ShardContext {
         if self.disk_space.free_bytes.is_some() && self.has_plenty_of_space() {
             return self.limits.tail_bytes_max;
         }
-        let partition_bytes = |(group, partition): (&RaftGroupId, &Partition)| {
-            let unapplied = self.driver.tail(*group).into_iter().flat_map(|tail| {
-                tail.entries(
-                    partition.applied.next().max(tail.first_index()),
-                    tail.last_index().next(),
-                    u64::MAX,
-                )
-            });
-            let bytes =
-                partition.unwritten_bytes + unapplied.map(|entry| entry.data.len() as u64).sum::<u64>();
+        let partition_bytes = |partition: &Partition| {
+            let bytes = partition.unwritten_bytes + self.unapplied_bytes(partition);
             let needs_files = self.disk_space.has_floors && bytes > 0 && has_no_files(partition);
             bytes + if needs_files { NEW_FILES_BYTES } else { 0 }
         };
-        self.partitions.iter().map(partition_bytes).sum()
+        self.partitions.values().map(partition_bytes).sum()
+    }
+
+    fn unapplied_bytes(&self, partition: &Partition) -> u64 {
+        let entries = self.driver.tail(partition.group).into_iter().flat_map(|tail| {
+            tail.entries(partition.applied.next().max(tail.first_index()), tail.last_index().next(), u64::MAX)
+        });
+        entries.map(|entry| entry.data.len() as u64).sum()
+    }
+
+    /// Lets the WAL free the segments that large batches have needed. Called every second.
+    pub(super) fn shrink_wal(&mut self) {
+        let uncommitted_bytes = || {
+            let admitted_bytes = self.driver.received_entry_bytes() as u64 + self.pending_produce_bytes();
+            admitted_bytes
+                + self.partitions.values().map(|partition| self.unapplied_bytes(partition)).sum::<u64>()
+        };
+        self.wal.shrink(
+            self.wal.has_oversized_segment()
+                && uncommitted_bytes() <= admission::ORDINARY_BYTES_MAX as u64 / 2,
+        );
     }
 
     /// Applies a finished measurement. The reserve does not apply if the file system does not report its free
