@@ -75,7 +75,7 @@ pub enum PeerMessage {
     /// The sender's disk is low on space. Sent to every shard, and repeated while the condition lasts.
     DiskLow,
     /// A leader's committed log start offset, sent to a follower that lags and is low on disk space. Offset 0 means that a
-    /// deletion waits behind an entry for which the follower has no space.
+    /// deletion or an election waits behind an entry for which the follower has no space.
     LogStart {
         /// The partition's Raft group.
         group: RaftGroupId,

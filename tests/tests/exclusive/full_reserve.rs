@@ -601,6 +601,36 @@ fn deleting_records_frees_followers_that_have_no_space_for_a_batch() {
             let series = "chronik_partition_log_end_offset{topic=\"large\"";
             nodes.iter().all(|node| metric(&cluster.admin_address(*node), series) == 101.0)
         });
+        // Of the 92 MiB and the deleted 85 MiB, only the batch's 36 MiB stay in use, and not its WAL segment.
+        eventually("the WAL segment is freed", TIMEOUT, || {
+            disks.iter().all(|disk| free_kib(&disk.path()) > 120 << 10)
+        });
         eventually("the partition accepts records again", TIMEOUT, || produce(1) == ErrorCode::None);
     }
+}
+
+/// Node 3 is down, so only node 1 can be elected, and it serves nobody until node 2 has the batch.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn an_elected_leader_serves_although_its_follower_has_refused_a_batch() {
+    let _machine = lock::machine_exclusive();
+    let Some(disk) = LoopDisk::mount(400) else { return };
+    let mut options = cluster::Options::default().shards(&[1, 2, 2]).without_leader_rebalance();
+    options.settings.push("disk_reserve = \"64MiB\"".into());
+    let mut cluster = Cluster::start_with("full-election", options.data_dir(2, &disk.path().join("d")));
+    cluster.create_on_nodes("large", &[&[1, 2, 3]], &[("max.message.bytes", "40000000")]);
+    cluster.wait_in_sync("large", FORMATION_TIMEOUT);
+    let produce = |cluster: &Cluster, bytes| {
+        cluster.connect(1).produce("large", 0, batch(&[vec![7; bytes]])).unwrap().error
+    };
+    cluster.kill(3);
+    eventually("node 2 has a record", TIMEOUT, || produce(&cluster, 1) == ErrorCode::None);
+    let _filler = disk.fill(92 << 10);
+    std::thread::sleep(Duration::from_millis(2_100));
+    assert_eq!(produce(&cluster, 38_000_000), ErrorCode::RequestTimedOut);
+    cluster.kill(1);
+    cluster.restart(1);
+    eventually("the records can be deleted", TIMEOUT, || {
+        try_delete_records(&mut cluster.connect(1), "large", 1).0 == 0
+    });
 }

@@ -4,7 +4,7 @@
 //! holds that space for the whole node (`claims.rs`) before it asks the WAL for a segment.
 //!
 //! Invariant: what all shards admit together leaves half of the reserve on a leader, and 3/8 of it on a follower, unless a
-//! deletion depends on it.
+//! deletion or an election depends on it.
 
 use chronik_wal::batch::BatchError;
 use chronik_wal::planted::{Bug, is_planted};
@@ -67,6 +67,11 @@ impl ShardContext {
         self.unclaimed_share_above(self.follower_floor_bytes())
     }
 
+    /// The same for a partition whose deletion or election waits for this follower. Half of the coordinators' space is left.
+    pub(crate) fn awaited_space_bytes(&self) -> u64 {
+        self.unclaimed_share_above(self.limits.disk_reserve_bytes / 16 * 5)
+    }
+
     /// Holds the space for a batch that exceeds this shard's part, if the node has it above `floor_bytes`.
     fn try_hold_space(&mut self, bytes: u64, floor_bytes: u64) -> bool {
         let space = &mut self.disk_space;
@@ -87,6 +92,13 @@ impl ShardContext {
             .is_some_and(|free_bytes| 2 * bytes > free_bytes.saturating_sub(floor_bytes))
     }
 
+    /// Whether an entry fits once its partition's older records are deleted. It cannot leave the WAL before it is in its file, so
+    /// another one would keep the disk full for all partitions.
+    fn can_regain_space(&self, group: RaftGroupId, bytes: u64) -> bool {
+        let own_bytes = self.partitions.get(&group).map_or(0, |partition| partition.files.bytes());
+        !self.exceeds_free_space(bytes.saturating_sub(own_bytes / 2), self.limits.disk_reserve_bytes / 8)
+    }
+
     /// Whether a coordinator or WAL recycling may write `bytes` bytes. Both may want to rewrite much right after a start.
     pub(crate) fn has_space_for_own_writes(&self, bytes: u64) -> bool {
         !self.disk_space.is_suspect && bytes <= self.coordinator_space_bytes()
@@ -94,7 +106,7 @@ impl ShardContext {
 
     /// Whether a follower may accept an entry of `bytes`, with `space_bytes` as this shard's part of the free space. An entry
     /// that exceeds that part must get a WAL segment first, which the WAL's floor may deny. That floor is the only limit for
-    /// the entries of coordinators, and for one that a deletion waits behind.
+    /// the entries of coordinators, and for one that a deletion or an election waits behind.
     pub(crate) fn admit_entry(&mut self, group: RaftGroupId, bytes: usize, space_bytes: u64) -> bool {
         if bytes > ORDINARY_BYTES_MAX && self.disk_space.uses_claims() && !self.has_recent_measurement() {
             self.pause_leaders(FAST_MEASURE_EVERY_MS);
@@ -106,14 +118,20 @@ impl ShardContext {
             return true;
         }
         let floor_bytes = self.follower_floor_bytes();
-        let is_exempt =
-            !self.disk_space.has_floors || self.is_coordinator_group(group) || self.holds_up_deletion(group);
-        if (is_exempt || self.try_hold_space(bytes as u64, floor_bytes))
+        // A segment that an earlier attempt has prepared is no longer free space, so only one copy remains to be counted.
+        let has_segment = bytes > ORDINARY_BYTES_MAX
+            && self.driver.received_entry_bytes() <= ORDINARY_BYTES_MAX
+            && self.wal.has_segment_for(bytes);
+        let counted_bytes = if has_segment { bytes / 2 } else { bytes } as u64;
+        let is_exempt = !self.disk_space.has_floors
+            || self.is_coordinator_group(group)
+            || self.is_awaited(group) && self.can_regain_space(group, counted_bytes);
+        if (is_exempt || self.try_hold_space(counted_bytes, floor_bytes))
             && self.wal.request_space_above_floor(bytes)
         {
             return true;
         }
-        let is_lasting = !is_exempt && self.exceeds_free_space(bytes as u64, floor_bytes);
+        let is_lasting = !is_exempt && self.exceeds_free_space(counted_bytes, floor_bytes);
         if is_lasting {
             self.record_rejected_batch(bytes as u64);
         }

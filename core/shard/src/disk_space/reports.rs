@@ -13,9 +13,9 @@ use crate::context::ShardContext;
 use crate::fitness::Impairment;
 use crate::message::PeerMessage;
 
-/// The offset of a [`PeerMessage::LogStart`] that reports a deletion behind an entry which the follower has not accepted. It
+/// The offset of a [`PeerMessage::LogStart`] that reports a deletion or an election behind an entry which the follower has not accepted. It
 /// moves no log start, so older versions ignore it.
-const DELETION_WAITS: KafkaOffset = KafkaOffset(0);
+const ENTRY_AWAITED: KafkaOffset = KafkaOffset(0);
 
 /// A partition that this shard leads, and whose quorum needs a follower with a full disk.
 #[derive(Debug)]
@@ -33,11 +33,15 @@ impl ShardContext {
         }
         self.find_blocked_partitions();
         let blocked = self.disk_space.waiting_partitions.keys().copied();
-        for group in Vec::from_iter(blocked.filter(|group| self.has_blocked_deletion(*group))) {
-            let members = self.partitions[&group].members.iter().map(|member| member.node);
-            for node in Vec::from_iter(members.filter(|node| self.nodes_up.contains(node))) {
+        for group in Vec::from_iter(blocked.filter(|group| self.must_be_unblocked(*group))) {
+            // A follower that also lacks committed records could fill the space of the coordinators with them.
+            let (commit, members) =
+                (self.driver.commit(group).unwrap_or_default(), self.driver.progress(group));
+            let current = members.iter().filter(|member| member.matched >= commit);
+            let nodes = current.filter_map(|member| self.node_of(group, member.peer));
+            for node in Vec::from_iter(nodes.filter(|node| self.nodes_up.contains(node))) {
                 if !self.has_protocol_version_below(node, DISK_SPACE_FROM) {
-                    self.send_to_node(node, PeerMessage::LogStart { group, offset: DELETION_WAITS });
+                    self.send_to_node(node, PeerMessage::LogStart { group, offset: ENTRY_AWAITED });
                 }
             }
         }
@@ -51,20 +55,21 @@ impl ShardContext {
         }
     }
 
-    /// Whether an entry that may free space waits behind one for which the followers have no space. The entry of an upload
-    /// counts, because local segments are deleted only after it.
-    fn has_blocked_deletion(&self, group: RaftGroupId) -> bool {
+    /// Whether an entry for which the followers have no space holds up more than producers: the start of a term, and with it
+    /// all reads, or an entry that may free space. That of an upload counts, because local segments are deleted only after it.
+    fn must_be_unblocked(&self, group: RaftGroupId) -> bool {
         let (Some(tail), Some(commit)) = (self.driver.tail(group), self.driver.commit(group)) else {
             return false;
         };
+        let mut uncommitted =
+            tail.entries(commit.next().max(tail.first_index()), tail.last_index().next(), u64::MAX);
         self.is_blocked_by_full_disk(group)
-            && tail
-                .entries(commit.next().max(tail.first_index()), tail.last_index().next(), u64::MAX)
-                .any(|entry| matches!(entry.kind, EntryKind::LogStart | EntryKind::Tiered))
+            && (self.is_elected(group)
+                || uncommitted.any(|entry| matches!(entry.kind, EntryKind::LogStart | EntryKind::Tiered)))
     }
 
     /// Whether this follower's leader has recently reported such an entry.
-    pub(super) fn holds_up_deletion(&self, group: RaftGroupId) -> bool {
+    pub(crate) fn is_awaited(&self, group: RaftGroupId) -> bool {
         self.disk_space.awaited_until_ms.get(&group).is_some_and(|until_ms| self.now.mono_ms < *until_ms)
     }
 
@@ -80,7 +85,10 @@ impl ShardContext {
             return;
         }
         let check = |&group: &RaftGroupId| {
-            let commit = self.driver.commit(group).filter(|_| self.driver.uncommitted_bytes_of(group) > 0)?;
+            let commit = self
+                .driver
+                .commit(group)
+                .filter(|_| self.driver.uncommitted_bytes_of(group) > 0 || self.is_elected(group))?;
             let before = earlier.get(&group).filter(|before| before.commit == commit);
             let has_space =
                 |node: NodeId| node == self.node || self.nodes_up.contains(&node) && !is_full(node);
@@ -182,10 +190,11 @@ impl ShardContext {
             .leader_hint(group)
             .filter(|_| group != RaftGroupId::METADATA && self.leader_partition(group).is_err())?;
         let partition = self.partitions.get_mut(&group).filter(|_| leader.node == from)?;
-        if offset == DELETION_WAITS {
+        if offset == ENTRY_AWAITED {
             let (awaited, now_ms) = (&mut self.disk_space.awaited_until_ms, self.now.mono_ms);
             awaited.retain(|_, until_ms| now_ms < *until_ms);
             awaited.insert(group, now_ms + REPORT_TTL_MS);
+            self.disk_space.paused_coordinators.insert(group);
         }
         let offset = offset.min(partition.high_watermark);
         partition.move_log_start(offset).then_some(offset)

@@ -244,10 +244,13 @@ fn capacity_for(context: &mut ShardContext, group: RaftGroupId, message: &Messag
     let bytes = message_bytes(message);
     let mut space_bytes = context.follower_space_bytes();
     let mut capacity = context.follower_capacity(bytes, space_bytes);
-    if capacity.bytes < bytes && context.is_coordinator_group(group) {
-        space_bytes = context.coordinator_space_bytes();
+    let is_coordinator = || context.is_coordinator_group(group);
+    if capacity.bytes < bytes && (is_coordinator() || context.is_awaited(group)) {
+        space_bytes =
+            if is_coordinator() { context.coordinator_space_bytes() } else { context.awaited_space_bytes() };
         capacity = context.follower_capacity(bytes, space_bytes);
-        context.disk_space.paused_coordinators.extend((capacity.bytes < bytes).then_some(group));
+        let may_resume_early = capacity.bytes < bytes && (space_bytes > 0 || is_coordinator());
+        context.disk_space.paused_coordinators.extend(may_resume_early.then_some(group));
     }
     let largest_bytes = message.entries.iter().map(entry_bytes).max().unwrap_or(0);
     capacity.takes_one = capacity.takes_one
