@@ -18,3 +18,4 @@ mod namespaces;
 mod secured_cluster;
 mod secured_renewal;
 mod secured_rolling;
+mod shared_wal;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use chronik_net::codec::{ErrorCode, ProduceRequest};
 use chronik_tests::broker::{Broker, server_binary};
-use chronik_tests::cluster::{self, Cluster, FORMATION_TIMEOUT};
 use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::topics::{alter_resource, create};
@@ -223,30 +222,4 @@ fn no_record_is_acknowledged_for_a_segment_that_was_replaced_by_a_copy() {
     }
     assert!(connection.produce_all(node.request()).is_err());
     assert!(node.broker.wait_for_failed_start(TIMEOUT).1.contains("removed or replaced the file"));
-}
-
-#[test]
-#[ignore = "slow: run tests/run-ignored"]
-fn five_nodes_that_share_their_writes_lose_nothing_when_each_is_killed_under_load() {
-    let _machine = lock::machine_shared();
-    let mut cluster = Cluster::start_with("shared-cluster", cluster::Options::five_nodes().shards(&[4; 5]));
-    let directory = paths::scratch("shared-cluster");
-    let load = "-t t -m end-to-end -p 40 -r 3 -c 500 --key-pattern random --rate-limit 1000 -w 0s -d 60s -X enable.idempotence=true --validate";
-    let mut bench = bench_run::start(&cluster.bootstrap(), load, &directory);
-    let mut killed_count = 0;
-    for node in cluster.ids() {
-        let mut is_over = false;
-        eventually("the node shares its writes", TIMEOUT, || {
-            is_over = bench.try_wait().unwrap().is_some();
-            is_over || http::metric(&cluster.admin_address(node), SHARED_WRITES) > 100.0
-        });
-        if !is_over {
-            cluster.kill(node);
-            cluster.restart(node);
-            cluster.wait_in_sync("t", FORMATION_TIMEOUT);
-            killed_count += 1;
-        }
-    }
-    bench_run::wait_for_report(bench, &directory).assert_success();
-    assert!(killed_count > 0, "no node has shared its writes");
 }
