@@ -465,10 +465,8 @@ impl ShardWal {
         let open_write = &self.open_write;
         let remaining_bytes =
             open_write.segment_len.saturating_sub(open_write.position + open_write.body_len as u64);
-        if self
-            .segments
-            .prepared_count_after(open_write.sequence)
-            .is_none_or(|count| count == 0 && self.must_leave_segment())
+        if self.segments.prepared_count_after(open_write.sequence).is_none()
+            || self.must_leave_segment() && !self.has_prepared_successor()
         {
             return true;
         }
@@ -509,11 +507,7 @@ impl ShardWal {
             }
             _ if is_missing(self.open_write.sequence) => Urgency::FramesWaiting,
             // The successor of an oversized segment frees more than it takes.
-            _ if self.must_leave_segment()
-                && self.segments.prepared_count_after(self.open_write.sequence) == Some(0) =>
-            {
-                Urgency::CheckpointWaiting
-            }
+            _ if self.must_leave_segment() && !self.has_prepared_successor() => Urgency::CheckpointWaiting,
             _ => Urgency::InAdvance,
         }
     }

@@ -10,7 +10,7 @@ use super::ShardWal;
 const UNUSED_MS: u64 = 5_000;
 
 /// Time for which shrinking pauses after it has only moved a large frame, such as a metadata image, to another such segment.
-const FUTILE_PAUSE_MS: u64 = 3_600_000;
+const FUTILE_PAUSE_MS: u64 = 60_000;
 
 /// The state of the shrinking.
 #[derive(Debug, Default)]
@@ -37,13 +37,15 @@ impl ShardWal {
             && self.write_load.now_ms >= self.shrinking.needed_at_ms + UNUSED_MS
             && !self.is_release_suspended()
             && self.has_oversized_segment();
-        let has_successor =
-            self.segments.prepared_count_after(self.open_write.sequence).is_some_and(|count| count > 0);
-        if self.must_leave_segment() && has_successor {
+        if self.must_leave_segment() && self.has_prepared_successor() {
             self.end_segment(0);
             // The close frame of the next idle tick makes the successor current.
             self.ends_with_close_frame = false;
         }
+    }
+
+    pub(super) fn has_prepared_successor(&self) -> bool {
+        self.segments.prepared_count_after(self.open_write.sequence).is_some_and(|count| count > 0)
     }
 
     /// Whether the open segment is oversized, or comes before one that is.
