@@ -161,6 +161,8 @@ impl ShardContext {
         if !self.disk_space.has_floors || self.disk_space.is_plentiful && fits_memory {
             return Admission::Fits;
         }
+        // The WAL may grow for this batch before it is accepted. Larger ones hold their space instead.
+        self.leave_space_for_batches_of(item.records.len().min(ORDINARY_BYTES_MAX) as u64);
         let admission = self.admit_to_scarce_space(item);
         if !matches!(admission, Admission::Waits) {
             self.disk_space.batch_wait_ms = None;

@@ -45,6 +45,9 @@ const FAST_MEASURE_EVERY_MS: u64 = 20;
 /// Disk space for the directory of a partition and the first block of each of its files.
 const NEW_FILES_BYTES: u64 = 24 << 10;
 
+/// Time without a batch after which the WAL no longer leaves space for the next ones.
+const LOAD_ENDS_AFTER_MS: u64 = 5_000;
+
 /// A node counts as low on space for this long after its last report.
 const REPORT_TTL_MS: u64 = 2_500;
 
@@ -65,8 +68,9 @@ pub(super) struct DiskSpace {
     is_low: bool,
     /// Whether the shard's part of the space above the reserve was several times its memory budget.
     is_plentiful: bool,
-    /// The largest batch or append since the shard last had nothing to write, while space is not plentiful.
+    /// The largest recent batch or append while space is not plentiful, and when the last one came.
     largest_accepted_bytes: u64,
+    last_accepted_ms: u64,
     /// The size of a batch that was too large for the free space, and until when that is remembered.
     rejected_batch: Option<(u64, u64)>,
     /// Since when, and when last, the oldest produced batch has found the space claimed by other batches.
@@ -201,7 +205,14 @@ impl ShardContext {
         if self.partitions.get(&group).is_some_and(is_first) {
             self.record_accepted(NEW_FILES_BYTES);
         }
+        self.leave_space_for_batches_of(bytes);
+    }
+
+    /// Keeps the WAL's growth from taking the space of one such batch for each shard. The shards admit their next batch by a
+    /// measurement that may be older than that growth.
+    fn leave_space_for_batches_of(&mut self, bytes: u64) {
         self.disk_space.largest_accepted_bytes = self.disk_space.largest_accepted_bytes.max(bytes);
+        self.disk_space.last_accepted_ms = self.now.mono_ms;
         self.limit_wal_growth();
     }
 
@@ -320,7 +331,9 @@ impl ShardContext {
         let has_changed = std::mem::replace(&mut self.disk_space.is_low, is_low) != is_low;
         self.disk_space.accepted_bytes -= accepted_before;
         self.disk_space.claims.finish_measurement();
-        if self.disk_space.is_plentiful || self.disk_space.accepted_bytes + unwritten_bytes == 0 {
+        let is_idle = self.disk_space.accepted_bytes + unwritten_bytes == 0
+            && self.now.mono_ms >= self.disk_space.last_accepted_ms + LOAD_ENDS_AFTER_MS;
+        if self.disk_space.is_plentiful || is_idle {
             self.disk_space.largest_accepted_bytes = 0;
         }
         (self.disk_space.free_bytes, self.disk_space.unwritten_bytes) = (free_bytes, unwritten_bytes);
