@@ -130,6 +130,18 @@ impl Driver {
         is_in_progress
     }
 
+    /// Asks `to` to start an election although it lacks entries of this leader. If it wins, the uncommitted ones are discarded.
+    /// Internal.
+    #[doc(hidden)]
+    pub fn yield_leadership(&mut self, group: RaftGroupId, to: PeerId) {
+        let Some(slot) = self.slot_of(group) else { return };
+        let raft = &mut self.group_at(slot).node.raft;
+        if raft.state == raft::StateRole::Leader {
+            raft.send_timeout_now(to.0);
+            self.mark_dirty(slot);
+        }
+    }
+
     /// Starts an election now, beginning with a pre-vote. Called for the first replica in the assignment of a
     /// new group, and when the leader's node is known to be down. The election is retried a few times at
     /// short intervals, because the other nodes may not have created the new group yet. Returns whether an

@@ -609,10 +609,10 @@ fn deleting_records_frees_followers_that_have_no_space_for_a_batch() {
     }
 }
 
-/// Node 3 is down, so only node 1 can be elected, and it serves nobody until node 2 has the batch.
+/// Node 3 is down, so only node 1 can be elected, and it serves no client until node 2 has the batch.
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
-fn an_elected_leader_serves_although_its_follower_has_refused_a_batch() {
+fn an_elected_leader_serves_although_its_follower_has_rejected_a_batch() {
     let _machine = lock::machine_exclusive();
     let Some(disk) = LoopDisk::mount(400) else { return };
     let mut options = cluster::Options::default().shards(&[1, 2, 2]).without_leader_rebalance();
@@ -632,5 +632,39 @@ fn an_elected_leader_serves_although_its_follower_has_refused_a_batch() {
     cluster.restart(1);
     eventually("the records can be deleted", TIMEOUT, || {
         try_delete_records(&mut cluster.connect(1), "large", 1).0 == 0
+    });
+}
+
+/// Nodes 2 and 3 cannot elect one of themselves at first, and never have space for the batch.
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn an_elected_leader_yields_to_followers_that_cannot_take_its_batch() {
+    let _machine = lock::machine_exclusive();
+    let Some((disk_2, disk_3)) = LoopDisk::mount(400).zip(LoopDisk::mount(400)) else { return };
+    let mut options = cluster::Options::five_nodes().shards(&[2; 5]).without_leader_rebalance();
+    options.settings.push("disk_reserve = \"32MiB\"".into());
+    let options = options.data_dir(2, &disk_2.path().join("d")).data_dir(3, &disk_3.path().join("d"));
+    let mut cluster = Cluster::start_with("full-yield", options);
+    cluster.create_on_nodes(
+        "large",
+        &[&[1, 2, 3]],
+        &[("max.message.bytes", "50000000"), ("min.insync.replicas", "3")],
+    );
+    let produce = |cluster: &Cluster, bytes| {
+        cluster.connect(1).produce("large", 0, batch(&[vec![7; bytes]])).unwrap().error
+    };
+    eventually("every replica has a record", TIMEOUT, || produce(&cluster, 1) == ErrorCode::None);
+    let _fillers = [&disk_2, &disk_3].map(|disk| disk.fill(45 << 10));
+    std::thread::sleep(Duration::from_millis(2_100));
+    assert_eq!(produce(&cluster, 48_000_000), ErrorCode::RequestTimedOut);
+    cluster.kill(3);
+    cluster.kill(1);
+    cluster.restart(1);
+    eventually("node 1 is elected", TIMEOUT, || {
+        cluster.health(1).is_some_and(|health| health.body.to_string().contains("have elected this node"))
+    });
+    cluster.restart(3);
+    eventually("a replica serves the acknowledged record", TIMEOUT, || {
+        (1..=3).any(|node| try_delete_records(&mut cluster.connect(node), "large", 1) == (0, 1))
     });
 }

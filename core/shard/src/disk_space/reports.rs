@@ -21,9 +21,12 @@ const ENTRY_AWAITED: KafkaOffset = KafkaOffset(0);
 #[derive(Debug)]
 pub(super) struct WaitingPartition {
     commit: RaftIndex,
-    /// Whether it has committed nothing between two checks.
-    is_blocked: bool,
+    /// The number of further checks since then, in which it has committed nothing.
+    blocked_checks: u32,
 }
+
+/// Checks after which an elected leader gives up an entry that its followers have not taken.
+const YIELD_AFTER_CHECKS: u32 = 8;
 
 impl ShardContext {
     /// Keeps followers with full disks from holding up other partitions and deletions. Called every second.
@@ -45,6 +48,11 @@ impl ShardContext {
                 }
             }
         }
+        let waiting = self.disk_space.waiting_partitions.iter();
+        let overdue = waiting.filter(|(_, waiting)| (waiting.blocked_checks + 1) % YIELD_AFTER_CHECKS == 0);
+        for group in Vec::from_iter(overdue.map(|(group, _)| *group)) {
+            self.yield_if_elected(group);
+        }
         // A disk that is only too small for a batch sends no reports.
         let is_unreported = |node: &&NodeId| {
             self.health.of(**node).impairment == Some(Impairment::DiskFull)
@@ -52,6 +60,23 @@ impl ShardContext {
         };
         for node in Vec::from_iter(self.nodes_up.iter().filter(is_unreported).copied()) {
             self.share_log_starts_with(node);
+        }
+    }
+
+    /// Lets the followers elect one of themselves, if they are a quorum. An elected leader has acknowledged nothing in its term,
+    /// and would serve no reads until they have space for its uncommitted entries.
+    fn yield_if_elected(&mut self, group: RaftGroupId) {
+        let mut followers = self.driver.progress(group);
+        followers.retain(|member| {
+            member.is_voter && self.reachable_node(group, member.peer).is_some_and(|node| node != self.node)
+        });
+        let is_quorum =
+            self.driver.is_quorum(group, |peer| followers.iter().any(|member| member.peer == peer));
+        let best = followers.iter().max_by_key(|member| member.matched);
+        if let Some(best) =
+            best.filter(|best| is_quorum && self.is_elected(group) && !self.lacks_records(group, best.peer))
+        {
+            self.driver.yield_leadership(group, best.peer);
         }
     }
 
@@ -96,8 +121,14 @@ impl ShardContext {
                 self.driver.is_quorum(group, |peer| self.node_of(group, peer).is_some_and(has_space));
             let has_full_replica = self.partitions[&group].members.iter().any(|member| is_full(member.node));
             // A disk counts as full only for a while after each attempt.
-            (has_full_replica && !has_quorum || before.is_some_and(|before| before.is_blocked))
-                .then_some((group, WaitingPartition { commit, is_blocked: before.is_some() }))
+            (has_full_replica && !has_quorum || before.is_some_and(|before| before.blocked_checks > 0))
+                .then_some((
+                    group,
+                    WaitingPartition {
+                        commit,
+                        blocked_checks: before.map_or(0, |before| before.blocked_checks + 1),
+                    },
+                ))
         };
         let groups = self.partitions.keys().filter(|group| **group != RaftGroupId::METADATA);
         self.disk_space.waiting_partitions = groups.filter_map(check).collect();
@@ -106,7 +137,9 @@ impl ShardContext {
     /// Whether a partition still has the entry for which its followers had no space at the last check.
     pub(crate) fn is_blocked_by_full_disk(&self, group: RaftGroupId) -> bool {
         let waiting = self.disk_space.waiting_partitions.get(&group);
-        waiting.is_some_and(|waiting| waiting.is_blocked && self.driver.commit(group) == Some(waiting.commit))
+        waiting.is_some_and(|waiting| {
+            waiting.blocked_checks > 0 && self.driver.commit(group) == Some(waiting.commit)
+        })
     }
 
     /// Whether this node or another one is low on space.
