@@ -68,7 +68,7 @@ pub(super) struct DiskSpace {
     is_low: bool,
     /// Whether the shard's part of the space above the reserve was several times its memory budget.
     is_plentiful: bool,
-    /// The largest recent batch or append while space is not plentiful, and when the last one came.
+    /// The largest recent batch or append while space is not plentiful, and when the last of about that size came.
     largest_accepted_bytes: u64,
     last_accepted_ms: u64,
     /// The size of a batch that was too large for the free space, and until when that is remembered.
@@ -211,8 +211,15 @@ impl ShardContext {
     /// Keeps the WAL's growth from taking the space of one such batch for each shard. The shards admit their next batch by a
     /// measurement that may be older than that growth.
     fn leave_space_for_batches_of(&mut self, bytes: u64) {
-        self.disk_space.largest_accepted_bytes = self.disk_space.largest_accepted_bytes.max(bytes);
-        self.disk_space.last_accepted_ms = self.now.mono_ms;
+        let (space, now_ms) = (&mut self.disk_space, self.now.mono_ms);
+        if now_ms >= space.last_accepted_ms + LOAD_ENDS_AFTER_MS {
+            space.largest_accepted_bytes = 0;
+        }
+        // Much smaller batches do not keep the space for a large one.
+        if 2 * bytes >= space.largest_accepted_bytes {
+            (space.largest_accepted_bytes, space.last_accepted_ms) =
+                (space.largest_accepted_bytes.max(bytes), now_ms);
+        }
         self.limit_wal_growth();
     }
 
@@ -220,9 +227,12 @@ impl ShardContext {
     /// Followers continue below the reserve, so their WALs may then use half of it.
     fn limit_wal_growth(&mut self) {
         let (space, reserve_bytes) = (&self.disk_space, self.limits.disk_reserve_bytes);
-        // The other shards probably have as many bytes pending. The limit keeps a single busy shard from stopping its own WAL.
+        // The other shards may soon have as many bytes pending as this one. The limit keeps a single busy shard from stopping its own WAL.
         let pending_bytes_max = self.reserve_share().max(4 * space.largest_accepted_bytes);
-        let pending_bytes = space.unwritten_bytes + space.accepted_bytes + space.largest_accepted_bytes;
+        let average_bytes =
+            space.claims.pending_bytes(&self.remote.budgets.disk_space) / u64::from(self.shard_count);
+        let pending_bytes =
+            average_bytes.max(space.unwritten_bytes + space.accepted_bytes) + space.largest_accepted_bytes;
         let unwritten_bytes = pending_bytes.min(pending_bytes_max) * u64::from(self.shard_count);
         let kept_bytes = if space.is_low { reserve_bytes / 2 } else { reserve_bytes };
         if space.limits_wal {
