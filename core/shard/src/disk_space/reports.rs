@@ -50,8 +50,10 @@ impl ShardContext {
         }
         let waiting = self.disk_space.waiting_partitions.iter();
         let overdue = waiting.filter(|(_, waiting)| (waiting.blocked_checks + 1) % YIELD_AFTER_CHECKS == 0);
-        for group in Vec::from_iter(overdue.map(|(group, _)| *group)) {
-            self.yield_if_elected(group);
+        for (group, checks) in
+            Vec::from_iter(overdue.map(|(group, waiting)| (*group, waiting.blocked_checks)))
+        {
+            self.yield_if_elected(group, checks / YIELD_AFTER_CHECKS);
         }
         // A disk that is only too small for a batch sends no reports.
         let is_unreported = |node: &&NodeId| {
@@ -63,15 +65,20 @@ impl ShardContext {
         }
     }
 
-    /// Lets the followers elect one of themselves, if they are a quorum. An elected leader has acknowledged nothing in its term,
+    /// Lets the followers that lack entries elect one of themselves, if they are a quorum. An elected leader has acknowledged nothing in its term,
     /// and would serve no reads until they have space for its uncommitted entries.
-    fn yield_if_elected(&mut self, group: RaftGroupId) {
-        let mut followers = self.driver.progress(group);
+    fn yield_if_elected(&mut self, group: RaftGroupId, attempt: u32) {
+        let (mut followers, last_index) = (self.driver.progress(group), self.driver.last_index(group));
         followers.retain(|member| {
-            member.is_voter && self.reachable_node(group, member.peer).is_some_and(|node| node != self.node)
+            member.is_voter
+                && Some(member.matched) < last_index
+                && self.reachable_node(group, member.peer).is_some_and(|node| node != self.node)
         });
         let is_quorum =
             self.driver.is_quorum(group, |peer| followers.iter().any(|member| member.peer == peer));
+        // Followers take turns while their logs are unknown or equal.
+        let first = attempt as usize % followers.len().max(1);
+        followers.rotate_left(first);
         let best = followers.iter().max_by_key(|member| member.matched);
         if let Some(best) =
             best.filter(|best| is_quorum && self.is_elected(group) && !self.lacks_records(group, best.peer))
