@@ -89,6 +89,8 @@ pub(crate) struct Rig {
 impl Rig {
     /// Recovers the disk and opens a WAL on it. `base_model` is the state that recovery is known to find.
     pub(crate) fn open(disk: &SimDisk, config: WalConfig, base: Model, seed: u64) -> Result<Rig, WalError> {
+        // The tests on other threads have disks of their own.
+        crate::disk::ignore_claims_of_other_threads();
         let mut recovered = recover(disk, &config)?;
         let wal = ShardWal::open(disk, config, &mut recovered)?;
         let rng = SmallRng::seed_from_u64(seed);
