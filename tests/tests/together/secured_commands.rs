@@ -92,3 +92,26 @@ fn a_missing_acl_is_reported_as_such() {
     let (code, text) = as_bob("cluster drain 1");
     assert!(code == Some(1) && text.contains("no other node can take"), "{text}");
 }
+
+#[test]
+fn initial_users_that_an_existing_cluster_ignores_are_reported() {
+    use chronik_tests::broker::{Broker, Options};
+    const WARNING: &str = "none of the initial users in users.first exists";
+    let _machine = lock::machine_shared();
+    let directory = chronik_tests::paths::scratch("ignored-users");
+    let path = directory.path().join("users.txt");
+    let write_user = |name| {
+        std::fs::write(&path, format!("SCRAM-SHA-512=[name={name},password=secret-{name}]\n")).unwrap()
+    };
+    write_user("first");
+    let options = Options::default().argument(&format!("--first-users={}", path.display()));
+    let mut broker = Broker::start_with("ignored-users", options);
+    for (name, is_reported) in [("first", false), ("second", true)] {
+        write_user(name);
+        broker.stop_cleanly();
+        broker.restart();
+        // The controller is active once it has created a topic.
+        chronik_tests::topics::create(&mut broker.connect(), name, 1, &[]);
+        assert_eq!(broker.log().contains(WARNING), is_reported, "{name}");
+    }
+}

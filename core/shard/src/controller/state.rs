@@ -148,9 +148,22 @@ impl ControllerHost {
         self.schedule_periodic_tasks(context, 0);
     }
 
+    /// Explains why no login works on a data directory that is older than its file of initial users.
+    fn warn_of_ignored_initial_users(&self) {
+        let mut keys = self.initial_users.iter().map(|change| &change.key);
+        let has_one = keys.any(|key| self.state.security().credential(&key.user, key.mechanism).is_some());
+        if self.state.cluster_id().is_some() && !self.initial_users.is_empty() && !has_one {
+            tracing::warn!(
+                "none of the initial users in users.first exists, because that file applies only to a new cluster; if they \
+                 need to log in, follow \"Securing an existing cluster\" in the manual, or start on empty data directories"
+            );
+        }
+    }
+
     /// Called when this node becomes the active controller.
     pub(crate) fn become_active(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
         self.builder.controller_changed(context.node);
+        self.warn_of_ignored_initial_users();
         let mut controller = Controller::new(&self.state);
         let Plan { commands, awaited, .. } =
             controller.plan_cluster_id(&self.initial_users, &mut || random_uuid(&mut self.random));
