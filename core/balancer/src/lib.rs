@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! report.rs ─▶ meter.rs (averages) ─▶ model.rs ─▶ the planner's crate ─▶ proposal.rs ─▶ moves.rs ─▶ the controller
-//!              nodes.rs (health, pauses) ─┴──────────────────────────────────────────────────┘
+//!              nodes.rs, pause.rs ────────┴──────────────────────────────────────────────────┘
 //! ```
 //! [`Balancer`] decides when to plan and when to move. It is pure, and the simulator runs it. `service.rs` runs it on a
 //! thread of its own. While it is off, it still measures and plans, but starts nothing.
@@ -15,6 +15,7 @@ mod meter;
 mod model;
 mod moves;
 mod nodes;
+mod pause;
 mod proposal;
 mod report;
 mod service;
@@ -36,6 +37,7 @@ use self::meter::{Meter, SAMPLES};
 use self::model::Model;
 use self::moves::Moves;
 use self::nodes::Nodes;
+use self::pause::{Pause, has_dead_replicas};
 use self::proposal::NamedPlan;
 pub use self::report::{NodeReport, REPORT_REQUEST};
 pub use self::service::{Link, Metric, PendingReport, Service};
@@ -69,6 +71,9 @@ pub struct Balancer {
     /// The hints that were last sent, and when.
     sent_hints: (PlacementHints, u64),
     paused: Option<String>,
+    /// Since when it has been on and paused, and the health warning about that.
+    paused_since_ms: Option<u64>,
+    pause_problem: Option<String>,
     logged_problems: Vec<String>,
     /// The newest replica when no reassignment of an operator was running.
     settled_peer: Option<PeerId>,
@@ -124,23 +129,28 @@ impl Balancer {
         }
     }
 
-    /// Returns why the measurements cannot be trusted.
-    fn obstacle(&self, snapshot: &Snapshot, now_ms: u64) -> Option<String> {
+    fn pause(&self, snapshot: &Snapshot, now_ms: u64) -> Option<Pause> {
         let is_fresh = self.meter.sampled_at_ms + snapshot.balancer.config.window_ms / 2 >= now_ms;
-        self.nodes.pause(snapshot, now_ms).or_else(|| {
-            (self.meter.sample_count < SAMPLES_MIN || !is_fresh).then(|| "the load is being measured".into())
-        })
+        Pause::find(snapshot, &self.nodes, self.meter.sample_count >= SAMPLES_MIN && is_fresh, now_ms)
     }
 
     /// Makes a new plan if one is due, and queues its moves if they may start. This can take seconds.
     pub fn plan(&mut self, snapshot: &Snapshot, now_ms: u64) {
         let config = &snapshot.balancer.config;
         self.nodes.observe(snapshot, now_ms);
-        if self.obstacle(snapshot, now_ms).is_some() {
+        let pause = self.pause(snapshot, now_ms);
+        let has_loads = pause.as_ref().is_none_or(Pause::allows_commands);
+        let only_rebuilds = config.is_enabled
+            && pause.as_ref().is_some_and(Pause::allows_rebuilds)
+            && has_dead_replicas(snapshot, &self.nodes, now_ms);
+        if !has_loads {
             let earlier = std::mem::take(&mut self.plan);
             (self.plan.hints, self.plan.summary.problems, self.unbalanced_since_ms) =
                 (earlier.hints, earlier.summary.problems, None);
-            return;
+            if !only_rebuilds {
+                return;
+            }
+            self.plan.summary.notes = earlier.summary.notes;
         }
         let interval = (self.meter.partition_count() / PARTITIONS_PER_SAMPLE).min(if config.is_enabled {
             SAMPLES / 6
@@ -149,7 +159,8 @@ impl Balancer {
         });
         let is_due =
             self.samples_since_plan > interval && (config.is_enabled || now_ms >= self.plan_held_until_ms);
-        if !(is_due || (self.is_plan_requested && self.moves.most_important_queued().is_none())) {
+        if !(is_due || (has_loads && self.is_plan_requested && self.moves.most_important_queued().is_none()))
+        {
             return;
         }
         (self.samples_since_plan, self.is_plan_requested, self.plan_count) = (0, false, self.plan_count + 1);
@@ -164,11 +175,19 @@ impl Balancer {
             self.unbalanced_since_ms.is_some_and(|since_ms| now_ms >= since_ms + config.window_ms * 3 / 2);
         let is_urgent =
             first_reason.is_some_and(|reason| reason < queued.unwrap_or(Reason::Load).min(Reason::Load));
-        let starts = config.is_enabled
-            && self.nodes.recent_start(snapshot).is_none()
-            && (is_urgent || (has_lasted && self.moves.is_idle(snapshot, now_ms)));
+        let starts = match pause {
+            None => config.is_enabled && (is_urgent || (has_lasted && self.moves.is_idle(snapshot, now_ms))),
+            Some(_) => only_rebuilds && is_urgent && first_reason == Some(Reason::DeadNode),
+        };
         if starts {
-            let steps = plan.steps.iter().filter(|step| !is_urgent || step.shown.reason < Reason::Load);
+            let last_reason = if only_rebuilds {
+                Reason::DeadNode
+            } else if is_urgent {
+                Reason::DiskSpace
+            } else {
+                Reason::Count
+            };
+            let steps = plan.steps.iter().filter(|step| step.shown.reason <= last_reason);
             self.moves.enqueue(self.plan_count, steps.cloned().collect(), false);
             (self.queue_expires_ms, self.unbalanced_since_ms) =
                 (now_ms + PLAN_LIFETIME_WINDOWS * config.window_ms, None);
@@ -183,7 +202,11 @@ impl Balancer {
             tracing::warn!("the balancer cannot meet a goal: {problem}");
         }
         self.logged_problems = if config.is_enabled { plan.summary.problems.clone() } else { Vec::new() };
-        if starts || queued.is_none() {
+        if !has_loads {
+            // No command may execute the rest of this plan.
+            (self.plan.summary.problems, self.plan.summary.notes) =
+                (plan.summary.problems, plan.summary.notes);
+        } else if starts || queued.is_none() {
             self.plan = plan;
         } else {
             (self.plan.hints, self.plan.summary.problems) = (plan.hints, plan.summary.problems);
@@ -195,17 +218,26 @@ impl Balancer {
     pub fn advance(&mut self, snapshot: &Snapshot, now_ms: u64, wall_ms: i64) -> Vec<ShardRequest> {
         let config = &snapshot.balancer.config;
         self.nodes.observe(snapshot, now_ms);
-        let obstacle = self.obstacle(snapshot, now_ms);
-        let paused =
-            obstacle.clone().or_else(|| self.nodes.recent_start(snapshot).filter(|_| config.is_enabled));
+        let pause =
+            self.pause(snapshot, now_ms).filter(|pause| config.is_enabled || !pause.allows_commands());
+        let paused = pause.as_ref().map(Pause::reason);
         if let Some(reason) = paused.as_ref().filter(|_| config.is_enabled && paused != self.paused) {
             tracing::info!("the balancer is paused: {reason}");
         }
-        let may_start =
-            if self.moves.is_by_command { obstacle.is_none() } else { config.is_enabled && paused.is_none() };
+        let may_start = match self.moves.is_by_command {
+            true => pause.as_ref().is_none_or(Pause::allows_commands),
+            false => config.is_enabled && pause.as_ref().is_none_or(Pause::allows_rebuilds),
+        };
         if !may_start || now_ms >= self.queue_expires_ms {
             self.moves.drop_queue();
+        } else if pause.is_some() && !self.moves.is_by_command {
+            self.moves.keep_only_rebuilds();
         }
+        let pause = pause.filter(|_| config.is_enabled);
+        self.paused_since_ms = pause.as_ref().map(|_| self.paused_since_ms.unwrap_or(now_ms));
+        self.pause_problem = pause.zip(self.paused_since_ms).and_then(|(pause, since_ms)| {
+            pause.problem(snapshot, now_ms - since_ms, has_dead_replicas(snapshot, &self.nodes, now_ms))
+        });
         self.paused = paused;
         let (mut change, elections) = self.moves.advance(snapshot, &self.meter, &self.nodes, now_ms, wall_ms);
         change.hints = self.plan.hints.clone();
@@ -232,6 +264,8 @@ impl Balancer {
         let mut status = self.moves.status();
         (status.enabled, status.paused, status.plan) =
             (snapshot.balancer.config.is_enabled, self.paused.clone(), self.plan.summary.clone());
+        status.plan.problems.extend(self.pause_problem.clone());
+        self.moves.add_stalled_copies(&mut status.plan);
         status
     }
 }

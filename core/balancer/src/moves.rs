@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use chronik_core_balancer_plan::status::{EndedMove, PartitionMove, Status};
+use chronik_core_balancer_plan::status::{EndedMove, PartitionMove, Proposal, Status};
 use chronik_core_balancer_plan::{Mobility, NodeState, Reason};
 use chronik_core_metadata::balancer::{BalancerChange, PartitionKey};
 use chronik_core_metadata::snapshot::{PartitionView, Snapshot};
@@ -26,6 +26,10 @@ const LEADER_CHANGES_PER_NODE: u64 = 8;
 const STEP_TIMEOUT_MS: u64 = 10_000;
 /// Number of windows for which a partition rests after its move has failed or an operator has overruled it.
 const REST_WINDOWS: u64 = 5;
+/// Number of windows in which a copy must gain on its leader.
+const STALL_WINDOWS: u64 = 2;
+/// Number of stalled copies that the status names.
+const STALLED_NAMED_MAX: usize = 5;
 const RECENT_MAX: usize = 50;
 const COMPLETED: &str = "completed";
 const TURNED_OFF: &str = "cancelled, because the balancer was turned off";
@@ -59,6 +63,22 @@ impl Step {
         }
     }
 
+    /// Returns the bytes that a new replica has yet to receive. The planned size counts while the leader does not report.
+    fn missing_bytes(&self, meter: &Meter, node: NodeId) -> f64 {
+        match meter.bytes(self.group) {
+            Some(_) => meter.missing_bytes(self.group, node),
+            None => self.shown.bytes as f64 / self.added().count().max(1) as f64,
+        }
+    }
+
+    /// Whether an operator has listed its source or a new replica for a throttle.
+    fn is_throttled(&self, snapshot: &Snapshot) -> bool {
+        snapshot.topic_by_id(&self.key.0).is_some_and(|topic| {
+            self.expected.iter().any(|node| topic.config.leader_throttled.contains(self.key.1, *node))
+                || self.added().any(|node| topic.config.follower_throttled.contains(self.key.1, node))
+        })
+    }
+
     fn log(&self, event: &str) {
         let PartitionMove { topic, partition, from, to, bytes, .. } = &self.shown;
         tracing::info!(
@@ -81,6 +101,16 @@ struct Running {
     has_started: bool,
     /// The outcome, once its cancellation has been requested.
     cancellation: Option<&'static str>,
+    /// The bytes that its new replicas lacked when it last made progress, and that time.
+    closest: Option<(f64, u64)>,
+    stall: Option<Stall>,
+}
+
+/// Why a copy does not gain on its leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stall {
+    Throttled,
+    Unknown,
 }
 
 #[derive(Default)]
@@ -114,6 +144,10 @@ impl Moves {
         self.queue = Vec::new();
     }
 
+    pub(crate) fn keep_only_rebuilds(&mut self) {
+        self.queue.retain(|step| step.shown.reason == Reason::DeadNode);
+    }
+
     pub(crate) fn stop(&mut self) {
         self.stop_count += 1;
         self.drop_queue();
@@ -145,7 +179,7 @@ impl Moves {
     pub(crate) fn arriving_bytes(&self, meter: &Meter, node: NodeId) -> f64 {
         self.steps()
             .filter(|step| step.added().any(|added| added == node))
-            .map(|step| meter.missing_bytes(step.group, node))
+            .map(|step| step.missing_bytes(meter, node))
             .sum()
     }
 
@@ -174,7 +208,10 @@ impl Moves {
         for (key, mut one) in std::mem::take(&mut self.running) {
             match one.advance(snapshot, nodes, now_ms, &mut change, &mut elections) {
                 Some(outcome) => self.end(one, outcome, meter, now_ms, wall_ms),
-                None => _ = self.running.insert(key, one),
+                None => {
+                    one.track_progress(snapshot, meter, now_ms);
+                    self.running.insert(key, one);
+                }
             }
         }
         if !is_planted(Bug::BalancerForgetsMoves) {
@@ -215,6 +252,8 @@ impl Moves {
                         deadline_ms: now_ms + STEP_TIMEOUT_MS,
                         has_started: true,
                         cancellation: None,
+                        closest: None,
+                        stall: None,
                     },
                 );
             }
@@ -254,13 +293,21 @@ impl Moves {
         self.steps().flat_map(Step::slots).for_each(|slot| *used.entry(slot).or_default() += 1);
         let limit =
             |copies| if copies { snapshot.balancer.config.moves_per_node } else { LEADER_CHANGES_PER_NODE };
+        // The rebuilds of a node that has returned would keep those of the next dead one from being queued.
+        let is_dead = |node| nodes.state(snapshot, node, now_ms) == NodeState::Dead;
+        self.queue.retain(|step| step.shown.reason != Reason::DeadNode || step.removed().any(is_dead));
+        // A forgotten throttle must not hold up the partitions without one, so they get the slots of its stalled copies.
+        let mut lent = BTreeMap::<_, u64>::new();
+        let stalled = self.running.values().filter(|one| one.stall == Some(Stall::Throttled));
+        stalled.flat_map(|one| one.step.slots()).for_each(|slot| *lent.entry(slot).or_default() += 1);
         for step in std::mem::take(&mut self.queue) {
             let slots = step.slots();
+            let borrowed =
+                |slot| lent.get(slot).copied().filter(|_| !step.is_throttled(snapshot)).unwrap_or(0);
             let needed = |slot| slots.iter().filter(|other| *other == slot).count() as u64;
-            if let Some(taken) = slots
-                .iter()
-                .find(|slot| used.get(slot).is_some_and(|count| count + needed(*slot) > limit(slot.1)))
-            {
+            if let Some(taken) = slots.iter().find(|slot| {
+                used.get(slot).is_some_and(|count| count + needed(*slot) > limit(slot.1) + borrowed(*slot))
+            }) {
                 if step.shown.reason == Reason::DeadNode {
                     wanted.insert(*taken);
                 }
@@ -277,6 +324,8 @@ impl Moves {
                         deadline_ms: now_ms + STEP_TIMEOUT_MS,
                         has_started: false,
                         cancellation: None,
+                        closest: None,
+                        stall: None,
                     },
                 );
                 self.started_at_ms = now_ms;
@@ -307,11 +356,11 @@ impl Moves {
             (|node| nodes.state(snapshot, node, now_ms), &snapshot.balancer.config, step.shown.reason);
         let is_mobile = match (mobility(snapshot, view, state), reason) {
             (Mobility::Pinned, _) => false,
-            (_, Reason::DeadNode) => step.removed().any(|node| state(node) == NodeState::Dead),
+            (_, Reason::DeadNode) => true,
             (mobility, _) => mobility == Mobility::Free || reason == Reason::DiskSpace,
         };
         let can_take = |node| {
-            let bytes = self.arriving_bytes(meter, node) + meter.missing_bytes(step.group, node);
+            let bytes = self.arriving_bytes(meter, node) + step.missing_bytes(meter, node);
             // Up to the highest limit, a disk may get about as full as the one that it takes from.
             let [usual, highest] =
                 [if reason >= Reason::Load { Reason::RackSpread } else { reason }, Reason::DiskSpace]
@@ -333,6 +382,31 @@ impl Moves {
             && step.added().all(can_take)
     }
 
+    /// Adds the copies that do not gain on their leaders. Problems become health conditions, so only the notes name topics.
+    pub(crate) fn add_stalled_copies(&self, plan: &mut Proposal) {
+        let causes = [
+            (
+                Stall::Throttled,
+                "their topics have a replication throttle; raise its rate, or remove leader.replication.throttled.replicas and follower.replication.throttled.replicas from them",
+            ),
+            (
+                Stall::Unknown,
+                "check the disks and the network of their nodes, or raise balancer.move.bytes.per.second",
+            ),
+        ];
+        for (stall, remedy) in causes {
+            let stalled =
+                self.running.values().filter(|one| one.stall == Some(stall)).map(|one| &one.step.shown);
+            let names = Vec::from_iter(
+                stalled.take(STALLED_NAMED_MAX).map(|one| format!("{}-{}", one.topic, one.partition)),
+            );
+            if !names.is_empty() {
+                plan.problems.push(format!("new replicas catch up too slowly or not at all: {remedy}"));
+                plan.notes.push(format!("not catching up, for example {}: {remedy}", names.join(", ")));
+            }
+        }
+    }
+
     pub(crate) fn status(&self) -> Status {
         let mut status = Status::default();
         (status.running, status.recent) =
@@ -350,6 +424,24 @@ fn target(view: &PartitionView) -> Vec<i32> {
 }
 
 impl Running {
+    fn track_progress(&mut self, snapshot: &Snapshot, meter: &Meter, now_ms: u64) {
+        let missing_bytes: f64 =
+            self.step.added().map(|node| meter.missing_bytes(self.step.group, node)).sum();
+        let (config, is_throttled) = (&snapshot.balancer.config, self.step.is_throttled(snapshot));
+        let stall_ms = STALL_WINDOWS * config.window_ms;
+        // A throttle also counts if it leaves the copy less than a quarter of its share of the balancer's rate.
+        let rate_min = if is_throttled { config.move_rate / config.moves_per_node.max(1) / 4 } else { 0 };
+        let gain_min = rate_min as f64 * stall_ms as f64 / 1_000.0;
+        // Nothing is missing once the copy is complete, or while the sizes are unknown.
+        self.closest = (missing_bytes > 0.0).then(|| {
+            self.closest
+                .filter(|(bytes, _)| *bytes <= missing_bytes + gain_min)
+                .unwrap_or((missing_bytes, now_ms))
+        });
+        self.stall = (self.closest.filter(|(_, since_ms)| now_ms >= since_ms + stall_ms))
+            .map(|_| if is_throttled { Stall::Throttled } else { Stall::Unknown });
+    }
+
     /// Returns the outcome if the move has ended.
     fn advance(
         &mut self,

@@ -100,6 +100,9 @@ impl Model<'_> {
                 view if !has_quorum(self.snapshot, view) => "no majority is left, so the node must return",
                 _ if self.snapshot.balancer.config.excludes(&topic.name) => "the topic is excluded",
                 view if view.in_sync.contains(&self.ids[node]) => "their leaders still list it as in sync",
+                view if self.meter.bytes(view.group).is_none() => {
+                    "their leaders do not report their sizes, so check those nodes"
+                }
                 _ if partition.mobility == Mobility::Pinned => "a reassignment or a drain comes first",
                 _ => "no other healthy node has space, so add one",
             };

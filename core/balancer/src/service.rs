@@ -153,7 +153,7 @@ impl Service {
             }
             let status = balancer.status(&snapshot);
             if now_ms < balancer.plan_held_until_ms && whole_plan.0 != status.plan.number {
-                let mut plan = status.plan.clone();
+                let mut plan = balancer.plan.summary.clone();
                 plan.moves = balancer.plan.steps.iter().map(|step| step.shown.clone()).collect();
                 whole_plan = (plan.number, serde_json::to_vec(&plan).unwrap_or_default().into());
             }

@@ -65,11 +65,15 @@ impl Fixture {
     }
 
     fn register(&mut self, node: i32, directory: Uuid) {
+        self.register_in(node, directory, None);
+    }
+
+    fn register_in(&mut self, node: i32, directory: Uuid, rack: Option<&str>) {
         self.apply(&Command::RegisterBroker {
             node: NodeId(node),
             directory,
             incarnation: directory,
-            rack: None,
+            rack: rack.map(str::to_owned),
             listeners: BTreeMap::new(),
             raft: None,
         });
@@ -290,4 +294,80 @@ fn an_impossible_goal_is_reported() {
     assert!(
         matches!(&fixture.status().plan.problems[..], [dead, disk] if dead.contains("add one") && disk.contains("disk of node 2"))
     );
+}
+
+/// Six nodes in the racks a, b and c, of which the nodes 3 and 6 have replicas.
+fn fixture_with_racks() -> Fixture {
+    let mut fixture = Fixture::new(6);
+    for (node, rack) in (1..).zip(["a", "b", "c", "a", "b", "c"]) {
+        fixture.register_in(node, Uuid::nil(), Some(rack));
+    }
+    fixture.run(600);
+    assert!((1..=6).all(|node| fixture.replicas_on(node) > 0));
+    fixture.set("dead.node.ms", "1000");
+    fixture
+}
+
+fn has_problem(fixture: &Fixture, text: &str) -> bool {
+    fixture.status().plan.problems.iter().any(|problem| problem.contains(text))
+}
+
+#[test]
+fn a_lost_rack_is_rebuilt_and_spread_again_when_it_returns() {
+    let mut fixture = fixture_with_racks();
+    for (is_reachable, replica_count) in [(false, 0), (true, 6)] {
+        [3, 6].into_iter().for_each(|node| fixture.builder.set_broker_reachable(NodeId(node), is_reachable));
+        fixture.run(300);
+        assert_eq!(fixture.replicas_on(3) + fixture.replicas_on(6), replica_count);
+        assert_eq!(fixture.status().plan.problems, [""; 0]);
+    }
+}
+
+#[test]
+fn dead_nodes_in_two_racks_stop_the_rebuilds_and_are_reported() {
+    let mut fixture = fixture_with_racks();
+    [2, 3].into_iter().for_each(|node| fixture.builder.set_broker_reachable(NodeId(node), false));
+    assert_eq!(fixture.run(30), 0);
+    assert!(has_problem(&fixture, "rebuilds and moves nothing, because 2 of 6 nodes are down; start them"));
+}
+
+#[test]
+fn a_node_that_keeps_restarting_or_does_not_report_holds_up_only_the_balancing() {
+    let reports: [fn(NodeReport) -> Result<NodeReport, String>; 2] =
+        [|report| Ok(NodeReport { uptime_ms: 0, ..report }), |_| Err("hung".into())];
+    for report in reports {
+        let mut fixture = Fixture::new(5);
+        fixture.second_report = report;
+        fixture.set("dead.node.ms", "1000");
+        fixture.builder.set_broker_reachable(NodeId(3), false);
+        assert_eq!((fixture.run(60), fixture.replicas_on(3)), (6, 0));
+        assert!(!has_problem(&fixture, "the balancer"));
+        assert_eq!(fixture.run(900), 0);
+        assert!(has_problem(&fixture, "only rebuilds replicas, because node 2"));
+        fixture.second_report = Ok;
+        fixture.run(30);
+        assert_eq!(fixture.status().plan.problems, [""; 0]);
+    }
+}
+
+#[test]
+fn copies_that_a_throttle_stalls_are_reported_and_hold_up_no_other() {
+    for (throttled, running_count, text) in
+        [("", 2, "check the disks"), ("0:1,1:1,2:1,3:1", 4, "replication throttle")]
+    {
+        let mut fixture = Fixture::new(4);
+        let changes = [("leader.replication.throttled.replicas".into(), Some(throttled.into()))].into();
+        fixture.apply(&Command::ChangeConfigs { scope: ConfigScope::Topic(TOPIC), changes });
+        fixture.set("dead.node.ms", "1000");
+        fixture.completes_copies = false;
+        fixture.builder.set_broker_reachable(NodeId(3), false);
+        fixture.run(100);
+        assert!(fixture.status().running.len() == 2 && !has_problem(&fixture, "catch up"));
+        fixture.run(900);
+        assert_eq!(fixture.status().running.len(), running_count, "{:?}", fixture.status());
+        assert!(has_problem(&fixture, text), "{:?}", fixture.status());
+        fixture.completes_copies = true;
+        fixture.run(60);
+        assert_eq!((fixture.replicas_on(3), fixture.status().plan.problems.len()), (0, 0));
+    }
 }

@@ -272,8 +272,8 @@ fn status_text(status: &Status) -> String {
         .map(|(one, state)| [move_row(one), vec![state.to_owned()]].concat())
         .collect();
     let moves = (!rows.is_empty()).then(|| table(&[&MOVE_HEADER[..], &["STATE"]].concat(), &rows));
-    let parts =
-        [Some(summary_line(status)), moves, (status.plan.number != 0).then(|| load_text(&status.plan))];
+    let details = if status.plan.number == 0 { remarks_text(&status.plan) } else { load_text(&status.plan) };
+    let parts = [Some(summary_line(status)), moves, (!details.is_empty()).then_some(details)];
     Vec::from_iter(parts.into_iter().flatten()).join("\n")
 }
 
@@ -318,6 +318,11 @@ fn load_text(plan: &Proposal) -> String {
         (plan.shard_lower_bound > 0)
             .then(|| format!("lower bound for the busiest shard: {}\n", rate(plan.shard_lower_bound))),
     );
+    text + &remarks_text(plan)
+}
+
+fn remarks_text(plan: &Proposal) -> String {
+    let mut text = String::new();
     for (kind, lines) in [("note", &plan.notes), ("problem", &plan.problems)] {
         text.extend(lines.iter().map(|line| format!("{kind}: {}\n", printable(line))));
     }

@@ -214,7 +214,11 @@ impl World {
             if nodes(&view.base) != from || to.len() != from.len() {
                 return Err(format!("the balancer has overruled a reassignment: {mark:?}, {view:?}"));
             }
-            if !to.difference(&from).all(|node| receivers.insert(*node)) {
+            // A copy that a throttle stalls lends its place to one without a throttle.
+            let is_throttled = snapshot.topic_by_id(&key.0).is_some_and(|topic| {
+                from.iter().any(|node| topic.config.leader_throttled.contains(key.1, *node))
+            });
+            if !to.difference(&from).all(|node| receivers.insert((*node, is_throttled))) {
                 return Err(format!("the balancer copies several replicas to one node: {marks:?}"));
             }
         }
