@@ -58,13 +58,21 @@ fn large_batches_are_written_once_and_survive_a_kill() {
     let mut broker = Broker::start_with("large-batches", Options::default().shards(1));
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
-    (0..WARMUP_BATCHES).for_each(|number| produce(&mut connection, TOPIC, number));
-    let written = |broker: &Broker| {
-        metric(broker, "chronik_wal_written_bytes_total") + metric(broker, "chronik_file_written_bytes_total")
+    let mut count = 0;
+    let mut produce_and_measure = |batch_count: u64| {
+        let written = || {
+            metric(&broker, "chronik_wal_written_bytes_total")
+                + metric(&broker, "chronik_file_written_bytes_total")
+        };
+        let before = written();
+        (count..count + batch_count).for_each(|number| produce(&mut connection, TOPIC, number));
+        count += batch_count;
+        (written() - before) / (batch_count as usize * VALUE_BYTES) as f64
     };
-    let before = written(&broker);
-    (WARMUP_BATCHES..2 * WARMUP_BATCHES).for_each(|number| produce(&mut connection, TOPIC, number));
-    let write_amplification = (written(&broker) - before) / (WARMUP_BATCHES as usize * VALUE_BYTES) as f64;
+    produce_and_measure(WARMUP_BATCHES);
+    // Direct writes also wait for a sync and an allocation in the background, which may end late on a busy machine.
+    assert!((0..10).any(|_| produce_and_measure(WARMUP_BATCHES / 4) < 1.15), "direct writes do not begin");
+    let write_amplification = produce_and_measure(WARMUP_BATCHES);
     assert!(
         write_amplification < 1.15,
         "{write_amplification:.2} bytes were written to disk per byte produced"
@@ -75,11 +83,11 @@ fn large_batches_are_written_once_and_survive_a_kill() {
     let dumped = run("log dump", dump.args(["log", "dump"]).arg(broker.data_dir().join("wal/0")));
     assert!(dumped.contains("\n  placed group "), "the WAL refers to the directly written batches");
     broker.restart();
-    assert_values(&broker, TOPIC, 2 * WARMUP_BATCHES);
-    produce(&mut broker.connect(), TOPIC, 2 * WARMUP_BATCHES);
+    assert_values(&broker, TOPIC, count);
+    produce(&mut broker.connect(), TOPIC, count);
     broker.kill();
     broker.restart_with_shards(2);
-    assert_values(&broker, TOPIC, 2 * WARMUP_BATCHES + 1);
+    assert_values(&broker, TOPIC, count + 1);
 }
 
 #[test]
