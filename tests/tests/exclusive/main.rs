@@ -13,6 +13,7 @@ mod field_report_002;
 mod field_report_003;
 mod field_report_004;
 mod full_reserve;
+mod large_batches;
 mod load;
 mod namespaces;
 mod secured_cluster;

@@ -52,7 +52,6 @@ mod heartbeats;
 mod idle_partitions;
 mod install;
 mod kafka_files;
-mod large_batches;
 mod large_clusters;
 mod large_nodes;
 mod large_records;

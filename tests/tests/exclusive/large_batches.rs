@@ -54,7 +54,7 @@ fn metric(broker: &Broker, name: &str) -> f64 {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn large_batches_are_written_once_and_survive_a_kill() {
-    let _machine = lock::machine_shared();
+    let _machine = lock::machine_exclusive();
     let mut broker = Broker::start_with("large-batches", Options::default().shards(1));
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
@@ -93,7 +93,7 @@ fn large_batches_are_written_once_and_survive_a_kill() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn no_acknowledged_batch_is_lost_if_its_file_is_replaced_by_a_copy() {
-    let _machine = lock::machine_shared();
+    let _machine = lock::machine_exclusive();
     let mut broker = Broker::start_with("large-replaced", Options::default().shards(1));
     let mut connection = broker.connect();
     create(&mut connection, "other", 1, &[]);
@@ -117,7 +117,7 @@ fn no_acknowledged_batch_is_lost_if_its_file_is_replaced_by_a_copy() {
 
 #[test]
 fn stored_directory_with_directly_written_batches_opens_intact() {
-    let _machine = lock::machine_shared();
+    let _machine = lock::machine_exclusive();
     let directory = paths::scratch("stored-places");
     let broker = stored::start_broker(FIXTURE_COMMIT, directory.path());
     assert_values(&broker, "placed", 12);
