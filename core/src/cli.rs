@@ -2,6 +2,7 @@
 //! it.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use chronik_core_cli::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
 use chronik_core_cli::cluster::recover_partitions::RecoverPartitionsArgs;
@@ -9,11 +10,14 @@ use chronik_core_cli::security::args::{AclArgs, SecurityCommand, UserArgs};
 use chronik_core_mirror::command::args::MirrorArgs;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use crate::commands::cluster::recover_quorum::RecoverQuorumArgs;
 use crate::commands::config::ConfigCommand;
 use crate::config::cli::{ClientArgs, ClusterArgs, LogCommand, StartArgs, StoreArgs};
 
 const WAIT: &str = "wait";
+const ADVERTISE_FILE: &str = "advertise-file";
 const RECOVER_PARTITIONS: &str = "recover-partitions";
+const RECOVER_QUORUM: &str = "recover-quorum";
 
 /// A Kafka-compatible broker.
 #[derive(Clone, Debug, Parser)]
@@ -55,6 +59,10 @@ pub enum Invocation {
     Exported(Box<Cli>),
     /// `cluster recover-partitions`, with the connection flags and the timeout in seconds.
     RecoverPartitions(Box<(RecoverPartitionsArgs, ClientArgs, u64)>),
+    /// `cluster recover-quorum`, and whether it prints JSON.
+    RecoverQuorum(RecoverQuorumArgs, bool),
+    /// `start --advertise-file`.
+    StartWithAddressFile(Box<StartArgs>, PathBuf),
     /// `cluster health --wait`.
     WaitForHealth(Box<ClusterArgs>),
 }
@@ -67,9 +75,14 @@ impl Invocation {
         let wait = clap::Arg::new(WAIT).long(WAIT).action(clap::ArgAction::SetTrue).help(
             "Repeat the check until the cluster is healthy, for at most --timeout seconds, also while no node is reachable",
         );
-        change_subcommand(Cli::command(), "cluster", |cluster| {
+        let advertise_file = clap::Arg::new(ADVERTISE_FILE).long(ADVERTISE_FILE).value_name("FILE").value_parser(clap::value_parser!(PathBuf)).help(
+            "Wait up to a minute for this file, and use the HOST:PORT in it instead of --advertise. For a container whose mapped port is known only after its start",
+        );
+        let command = change_subcommand(Cli::command(), "start", |start| start.arg(advertise_file.clone()));
+        change_subcommand(command, "cluster", |cluster| {
             change_subcommand(cluster, "health", |health| health.arg(wait.clone()))
                 .subcommand(recover.clone())
+                .subcommand(RecoverQuorumArgs::augment_args(clap::Command::new(RECOVER_QUORUM)))
         })
     }
 
@@ -79,7 +92,19 @@ impl Invocation {
     /// If the command line is invalid, or asks for the help or the version.
     pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let matches = Self::command().try_get_matches_from(with_default_command(args))?;
+        if let Some(flags) = matches.subcommand_matches("start")
+            && let Some(path) = flags.get_one::<PathBuf>(ADVERTISE_FILE)
+        {
+            return Ok(Self::StartWithAddressFile(
+                Box::new(StartArgs::from_arg_matches(flags)?),
+                path.clone(),
+            ));
+        }
         let cluster = matches.subcommand_matches("cluster");
+        if let Some(flags) = cluster.and_then(|cluster| cluster.subcommand_matches(RECOVER_QUORUM)) {
+            let as_json = ClientArgs::from_arg_matches(flags)?.json;
+            return Ok(Self::RecoverQuorum(RecoverQuorumArgs::from_arg_matches(flags)?, as_json));
+        }
         let Some(flags) = cluster.and_then(|cluster| cluster.subcommand_matches(RECOVER_PARTITIONS)) else {
             let health = cluster.and_then(|cluster| cluster.subcommand_matches("health"));
             return Ok(match Cli::from_arg_matches(&matches)? {

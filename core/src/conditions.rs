@@ -7,6 +7,7 @@ use chronik_core_registry::Registry;
 
 use crate::metadata::mirror::Phase;
 use crate::metadata::snapshot::Snapshot;
+use crate::node::descriptors::peer_connections_max;
 use crate::shard::TieringStats;
 use crate::shard::report::Totals;
 
@@ -47,6 +48,7 @@ impl NodeState<'_> {
             let cause = format!("the WAL disk of node {node} is full, so the node may be unable to restart");
             found.add(Kind::WalDiskFull, node, &cause);
         }
+        self.add_peer_connection_warning(&mut found);
         let (topics, sources) = (&self.mirrors.topics, &self.mirrors.sources);
         let failed = topics.values().filter(|topic| topic.mirror.phase == Phase::Failed).count();
         if failed > 0 {
@@ -68,7 +70,7 @@ impl NodeState<'_> {
             );
         }
         self.registry.add_conditions(node, &mut found);
-        self.balancer.add_conditions(node, &mut found);
+        self.balancer.add_conditions(&mut found);
         let stats: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
         let store_warnings = match self.store_url {
             Some(url) => TieringStats::warnings(url, &stats, self.shows_store_details),
@@ -80,6 +82,23 @@ impl NodeState<'_> {
         };
         store_warnings.iter().for_each(|warning| found.add(Kind::StoreProblem, node, warning));
         found
+    }
+
+    /// Warns before the connections of the other nodes reach their limit, while there is room for one more node.
+    fn add_peer_connection_warning(&self, found: &mut Conditions) {
+        let Snapshot { node, brokers, shard_counts, shard_count, .. } = self.snapshot;
+        let others = brokers.keys().filter(|other| *other != node);
+        let used: usize =
+            others.map(|other| usize::from(*shard_counts.get(other).unwrap_or(shard_count))).sum();
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+        let allowed =
+            peer_connections_max(limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX));
+        if used > 0 && used + usize::from(*shard_count).max(allowed / 8) > allowed {
+            let cause = format!(
+                "the other nodes need {used} connections to node {node}, whose open file limit allows {allowed}"
+            );
+            found.add(Kind::PeerConnectionsLow, node.0, &cause);
+        }
     }
 }
 

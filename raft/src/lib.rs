@@ -103,6 +103,18 @@ pub fn sole_voter_configuration(peer: chronik_wal::types::PeerId) -> bytes::Byte
     configuration_of(&[peer])
 }
 
+/// Returns the encoded configuration of a group with one voter and these learners. Internal.
+#[doc(hidden)]
+pub fn with_learners(
+    voter: chronik_wal::types::PeerId,
+    learners: impl Iterator<Item = chronik_wal::types::PeerId>,
+) -> bytes::Bytes {
+    storage::encode_configuration(&raft::eraftpb::ConfState::from((
+        [voter.0],
+        learners.map(|learner| learner.0),
+    )))
+}
+
 /// Returns the encoded configuration of a group with these voters.
 #[must_use]
 pub fn configuration_of(voters: &[chronik_wal::types::PeerId]) -> bytes::Bytes {

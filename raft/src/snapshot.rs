@@ -22,9 +22,9 @@ const VERSION: u8 = 1;
 /// Size of the fixed fields that precede `snapshot_data`.
 const HEADER_BYTES: usize = 25;
 
-/// Maximum number of members in a configuration, including learners. Kafka's replica lists are far shorter.
+/// Maximum number of members in a configuration, including learners. Every node is in that of the metadata log.
 /// This limits the memory that a peer can make this node use.
-const MEMBERS_MAX: usize = 64;
+const MEMBERS_MAX: usize = 2_048;
 
 /// The decoded and validated data of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]

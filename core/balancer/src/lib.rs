@@ -4,7 +4,7 @@
 //! report.rs ─▶ meter.rs (averages) ─▶ model.rs ─▶ the planner's crate ─▶ proposal.rs ─▶ moves.rs ─▶ the controller
 //!              nodes.rs, pause.rs ────────┴──────────────────────────────────────────────────┘
 //! ```
-//! [`Balancer`] decides when to plan and when to move. It is pure, and the simulator runs it. `service.rs` runs it on a
+//! `progress.rs` follows every reassignment. [`Balancer`] decides when to plan and when to move. It is pure, and the simulator runs it. `service.rs` runs it on a
 //! thread of its own. While it is off, it still measures and plans, but starts nothing.
 //!
 //! Invariant: a new active controller needs nothing but the metadata. It adopts the running moves, and measures again.
@@ -16,6 +16,7 @@ mod model;
 mod moves;
 mod nodes;
 mod pause;
+mod progress;
 mod proposal;
 mod report;
 mod service;
@@ -23,8 +24,9 @@ mod service;
 use std::collections::BTreeMap;
 
 use chronik_core_balancer_plan::Reason;
-pub use chronik_core_balancer_plan::status::Request;
 use chronik_core_balancer_plan::status::Status;
+pub use chronik_core_balancer_plan::status::{MoveProgress, Request};
+use chronik_core_health::{Conditions, Kind};
 use chronik_core_metadata::balancer::PlacementHints;
 use chronik_core_metadata::requests::ControllerRequest;
 use chronik_core_metadata::snapshot::Snapshot;
@@ -47,6 +49,8 @@ const REQUEST_TIMEOUT_MS: u32 = 3_000;
 const COMMAND_LEASE_MS: u64 = 5_000;
 /// Number of windows after which the rest of an automatic plan is planned again.
 const PLAN_LIFETIME_WINDOWS: u64 = 10;
+/// Number of windows without a pause that a plan needs to start. A node that keeps restarting leaves fewer.
+const UNPAUSED_WINDOWS_MIN: u64 = 2;
 /// Number of samples that a plan needs.
 const SAMPLES_MIN: usize = 3;
 /// A larger cluster is planned less often.
@@ -71,8 +75,9 @@ pub struct Balancer {
     /// The hints that were last sent, and when.
     sent_hints: (PlacementHints, u64),
     paused: Option<String>,
-    /// Since when it has been on and paused, and the health warning about that.
-    paused_since_ms: Option<u64>,
+    /// When it was first and last on and paused, without a gap in which it could have balanced.
+    paused_ms: Option<(u64, u64)>,
+    /// The health warning about that.
     pause_problem: Option<String>,
     logged_problems: Vec<String>,
     /// The newest replica when no reassignment of an operator was running.
@@ -234,8 +239,10 @@ impl Balancer {
             self.moves.keep_only_rebuilds();
         }
         let pause = pause.filter(|_| config.is_enabled);
-        self.paused_since_ms = pause.as_ref().map(|_| self.paused_since_ms.unwrap_or(now_ms));
-        self.pause_problem = pause.zip(self.paused_since_ms).and_then(|(pause, since_ms)| {
+        self.paused_ms.take_if(|(_, last_ms)| now_ms > *last_ms + UNPAUSED_WINDOWS_MIN * config.window_ms);
+        self.pause_problem = pause.and_then(|pause| {
+            let since_ms = self.paused_ms.map_or(now_ms, |(since_ms, _)| since_ms);
+            self.paused_ms = Some((since_ms, now_ms));
             pause.problem(snapshot, now_ms - since_ms, has_dead_replicas(snapshot, &self.nodes, now_ms))
         });
         self.paused = paused;
@@ -260,13 +267,26 @@ impl Balancer {
         requests
     }
 
-    fn status(&self, snapshot: &Snapshot) -> Status {
+    fn status(&self, snapshot: &Snapshot, now_ms: u64) -> Status {
         let mut status = self.moves.status();
         (status.enabled, status.paused, status.plan) =
             (snapshot.balancer.config.is_enabled, self.paused.clone(), self.plan.summary.clone());
         status.plan.problems.extend(self.pause_problem.clone());
-        self.moves.add_stalled_copies(&mut status.plan);
+        (status.reassignment_count, status.reassignments) =
+            (self.moves.progress.count(), self.moves.progress.list(snapshot, now_ms));
         status
+    }
+
+    /// Returns the stalled reassignments and, while the balancer is on, the goals that it cannot meet.
+    #[must_use]
+    pub fn conditions(&self, snapshot: &Snapshot) -> Conditions {
+        let (mut conditions, problems) =
+            (Conditions::default(), self.plan.summary.problems.iter().chain(&self.pause_problem));
+        for problem in problems.filter(|_| snapshot.balancer.config.is_enabled) {
+            conditions.add(Kind::BalancerProblem, snapshot.node.0, problem);
+        }
+        self.moves.progress.add_conditions(snapshot, &mut conditions);
+        conditions
     }
 }
 

@@ -52,7 +52,7 @@ impl<'a> Model<'a> {
         for &id in &model.ids {
             let (mut node, rack_count) = (Node::default(), racks.len());
             node.rack = *racks
-                .entry(snapshot.brokers.get(&id).and_then(|broker| broker.rack.as_deref()))
+                .entry(snapshot.brokers.get(&id).and_then(|broker| broker.rack.as_deref()).ok_or(id))
                 .or_insert(rack_count);
             (node.state, node.shards, node.capacity_bytes) = (nodes.state(snapshot, id, now_ms), 1, f64::MAX);
             if let Some(report) = nodes.report(id) {
@@ -62,10 +62,11 @@ impl<'a> Model<'a> {
             }
             model.cluster.nodes.push(node);
         }
-        for topic in snapshot.topics.values() {
+        for (number, topic) in snapshot.topics.values().enumerate() {
             let is_excluded = config.excludes(&topic.name);
             for (index, view) in (0..).zip(&topic.partitions) {
                 let mut partition = model.partition(view);
+                partition.topic = (topic.partitions.len() > 1).then_some(number);
                 let key = PartitionKey(topic.id, index);
                 let state = |node| model.cluster.nodes[model.position(node)].state;
                 partition.mobility = match mobility(snapshot, view, state) {

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use chronik_core_balancer_plan::status::{EndedMove, PartitionMove, Proposal, Status};
+use chronik_core_balancer_plan::status::{EndedMove, PartitionMove, Status};
 use chronik_core_balancer_plan::{Mobility, NodeState, Reason};
 use chronik_core_metadata::balancer::{BalancerChange, PartitionKey};
 use chronik_core_metadata::snapshot::{PartitionView, Snapshot};
@@ -19,6 +19,7 @@ use chronik_wal_format::types::{NodeId, RaftGroupId};
 use crate::meter::Meter;
 use crate::model::mobility;
 use crate::nodes::Nodes;
+use crate::progress::{Progress, is_throttled};
 
 /// Maximum number of concurrent leader changes from or to a node.
 const LEADER_CHANGES_PER_NODE: u64 = 8;
@@ -26,10 +27,6 @@ const LEADER_CHANGES_PER_NODE: u64 = 8;
 const STEP_TIMEOUT_MS: u64 = 10_000;
 /// Number of windows for which a partition rests after its move has failed or an operator has overruled it.
 const REST_WINDOWS: u64 = 5;
-/// Number of windows in which a copy must gain on its leader.
-const STALL_WINDOWS: u64 = 2;
-/// Number of stalled copies that the status names.
-const STALLED_NAMED_MAX: usize = 5;
 const RECENT_MAX: usize = 50;
 const COMPLETED: &str = "completed";
 const TURNED_OFF: &str = "cancelled, because the balancer was turned off";
@@ -73,10 +70,9 @@ impl Step {
 
     /// Whether an operator has listed its source or a new replica for a throttle.
     fn is_throttled(&self, snapshot: &Snapshot) -> bool {
-        snapshot.topic_by_id(&self.key.0).is_some_and(|topic| {
-            self.expected.iter().any(|node| topic.config.leader_throttled.contains(self.key.1, *node))
-                || self.added().any(|node| topic.config.follower_throttled.contains(self.key.1, node))
-        })
+        let topic = snapshot.topic_by_id(&self.key.0);
+        topic
+            .is_some_and(|topic| is_throttled(topic, self.key.1, self.expected.iter().copied(), self.added()))
     }
 
     fn log(&self, event: &str) {
@@ -101,16 +97,6 @@ struct Running {
     has_started: bool,
     /// The outcome, once its cancellation has been requested.
     cancellation: Option<&'static str>,
-    /// The bytes that its new replicas lacked when it last made progress, and that time.
-    closest: Option<(f64, u64)>,
-    stall: Option<Stall>,
-}
-
-/// Why a copy does not gain on its leader.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stall {
-    Throttled,
-    Unknown,
 }
 
 #[derive(Default)]
@@ -120,6 +106,8 @@ pub(crate) struct Moves {
     pub(crate) is_by_command: bool,
     completed_count: usize,
     stop_count: u64,
+    /// The progress of all reassignments.
+    pub(crate) progress: Progress,
     queue: Vec<Step>,
     running: BTreeMap<PartitionKey, Running>,
     /// The time of the last start of a move.
@@ -177,9 +165,11 @@ impl Moves {
     }
 
     pub(crate) fn arriving_bytes(&self, meter: &Meter, node: NodeId) -> f64 {
+        let of_others = self.progress.arriving_bytes(node).filter(|(key, _)| !self.is_running(*key));
         self.steps()
             .filter(|step| step.added().any(|added| added == node))
             .map(|step| step.missing_bytes(meter, node))
+            .chain(of_others.map(|(_, bytes)| bytes))
             .sum()
     }
 
@@ -203,15 +193,13 @@ impl Moves {
     ) -> (BalancerChange, Vec<Election>) {
         let (mut change, mut elections, window_ms) =
             (BalancerChange::default(), Vec::new(), snapshot.balancer.config.window_ms);
+        self.progress.observe(snapshot, meter, nodes, now_ms);
         self.removed.retain(|(at_ms, ..)| now_ms < at_ms + window_ms);
         self.failed_at_ms.retain(|_, at_ms| now_ms < *at_ms + REST_WINDOWS * window_ms);
         for (key, mut one) in std::mem::take(&mut self.running) {
             match one.advance(snapshot, nodes, now_ms, &mut change, &mut elections) {
                 Some(outcome) => self.end(one, outcome, meter, now_ms, wall_ms),
-                None => {
-                    one.track_progress(snapshot, meter, now_ms);
-                    self.running.insert(key, one);
-                }
+                None => _ = self.running.insert(key, one),
             }
         }
         if !is_planted(Bug::BalancerForgetsMoves) {
@@ -244,18 +232,7 @@ impl Moves {
                     meter.bytes(view.group).unwrap_or(0.0) as u64,
                 );
                 let step = Step { key, group: view.group, expected: mark.from.clone(), shown };
-                self.running.insert(
-                    key,
-                    Running {
-                        step,
-                        plan: 0,
-                        deadline_ms: now_ms + STEP_TIMEOUT_MS,
-                        has_started: true,
-                        cancellation: None,
-                        closest: None,
-                        stall: None,
-                    },
-                );
+                self.running.insert(key, Running { has_started: true, ..Running::new(step, 0, now_ms) });
             }
         }
     }
@@ -298,7 +275,7 @@ impl Moves {
         self.queue.retain(|step| step.shown.reason != Reason::DeadNode || step.removed().any(is_dead));
         // A forgotten throttle must not hold up the partitions without one, so they get the slots of its stalled copies.
         let mut lent = BTreeMap::<_, u64>::new();
-        let stalled = self.running.values().filter(|one| one.stall == Some(Stall::Throttled));
+        let stalled = self.running.values().filter(|one| self.progress.is_stalled_by_throttle(one.step.key));
         stalled.flat_map(|one| one.step.slots()).for_each(|slot| *lent.entry(slot).or_default() += 1);
         for step in std::mem::take(&mut self.queue) {
             let slots = step.slots();
@@ -316,18 +293,7 @@ impl Moves {
                 slots.into_iter().for_each(|slot| *used.entry(slot).or_default() += 1);
                 let to = step.shown.to.iter().copied().map(NodeId).collect();
                 change.starts.push((step.key, [step.expected.clone(), to], step.shown.reason as u8));
-                self.running.insert(
-                    step.key,
-                    Running {
-                        step,
-                        plan: self.plan,
-                        deadline_ms: now_ms + STEP_TIMEOUT_MS,
-                        has_started: false,
-                        cancellation: None,
-                        closest: None,
-                        stall: None,
-                    },
-                );
+                self.running.insert(step.key, Running::new(step, self.plan, now_ms));
                 self.started_at_ms = now_ms;
             }
         }
@@ -382,31 +348,6 @@ impl Moves {
             && step.added().all(can_take)
     }
 
-    /// Adds the copies that do not gain on their leaders. Problems become health conditions, so only the notes name topics.
-    pub(crate) fn add_stalled_copies(&self, plan: &mut Proposal) {
-        let causes = [
-            (
-                Stall::Throttled,
-                "their topics have a replication throttle; raise its rate, or remove leader.replication.throttled.replicas and follower.replication.throttled.replicas from them",
-            ),
-            (
-                Stall::Unknown,
-                "check the disks and the network of their nodes, or raise balancer.move.bytes.per.second",
-            ),
-        ];
-        for (stall, remedy) in causes {
-            let stalled =
-                self.running.values().filter(|one| one.stall == Some(stall)).map(|one| &one.step.shown);
-            let names = Vec::from_iter(
-                stalled.take(STALLED_NAMED_MAX).map(|one| format!("{}-{}", one.topic, one.partition)),
-            );
-            if !names.is_empty() {
-                plan.problems.push(format!("new replicas catch up too slowly or not at all: {remedy}"));
-                plan.notes.push(format!("not catching up, for example {}: {remedy}", names.join(", ")));
-            }
-        }
-    }
-
     pub(crate) fn status(&self) -> Status {
         let mut status = Status::default();
         (status.running, status.recent) =
@@ -424,22 +365,8 @@ fn target(view: &PartitionView) -> Vec<i32> {
 }
 
 impl Running {
-    fn track_progress(&mut self, snapshot: &Snapshot, meter: &Meter, now_ms: u64) {
-        let missing_bytes: f64 =
-            self.step.added().map(|node| meter.missing_bytes(self.step.group, node)).sum();
-        let (config, is_throttled) = (&snapshot.balancer.config, self.step.is_throttled(snapshot));
-        let stall_ms = STALL_WINDOWS * config.window_ms;
-        // A throttle also counts if it leaves the copy less than a quarter of its share of the balancer's rate.
-        let rate_min = if is_throttled { config.move_rate / config.moves_per_node.max(1) / 4 } else { 0 };
-        let gain_min = rate_min as f64 * stall_ms as f64 / 1_000.0;
-        // Nothing is missing once the copy is complete, or while the sizes are unknown.
-        self.closest = (missing_bytes > 0.0).then(|| {
-            self.closest
-                .filter(|(bytes, _)| *bytes <= missing_bytes + gain_min)
-                .unwrap_or((missing_bytes, now_ms))
-        });
-        self.stall = (self.closest.filter(|(_, since_ms)| now_ms >= since_ms + stall_ms))
-            .map(|_| if is_throttled { Stall::Throttled } else { Stall::Unknown });
+    fn new(step: Step, plan: u64, now_ms: u64) -> Self {
+        Self { step, plan, deadline_ms: now_ms + STEP_TIMEOUT_MS, has_started: false, cancellation: None }
     }
 
     /// Returns the outcome if the move has ended.

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use chronik_core_balancer_plan::Reason;
-use chronik_core_balancer_plan::status::{Request, Status};
-use chronik_core_health::{Conditions, Kind};
+use chronik_core_balancer_plan::status::{MoveProgress, Request, Status};
+use chronik_core_health::Conditions;
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_shard::message::Request as ShardRequest;
 use chronik_net_codec::tags;
@@ -48,6 +48,7 @@ struct Attachment {
 
 struct Published {
     status: Status,
+    conditions: Conditions,
     json: Bytes,
     /// The number and the JSON of the last plan that a command has asked for.
     whole_plan: (u64, Bytes),
@@ -151,7 +152,7 @@ impl Service {
             for ((reason, is_completed), count) in std::mem::take(&mut balancer.moves.uncounted) {
                 self.ended[usize::from(is_completed)][reason as usize].fetch_add(count, Ordering::Relaxed);
             }
-            let status = balancer.status(&snapshot);
+            let status = balancer.status(&snapshot, now_ms);
             if now_ms < balancer.plan_held_until_ms && whole_plan.0 != status.plan.number {
                 let mut plan = balancer.plan.summary.clone();
                 plan.moves = balancer.plan.steps.iter().map(|step| step.shown.clone()).collect();
@@ -162,6 +163,7 @@ impl Service {
             let json = serde_json::to_vec(&status).unwrap_or_default().into();
             self.published.store(Some(Arc::new(Published {
                 status,
+                conditions: balancer.conditions(&snapshot),
                 json,
                 whole_plan: whole_plan.clone(),
                 requests: requests.clone(),
@@ -192,16 +194,16 @@ impl Service {
             .collect()
     }
 
-    /// Adds the goals that the balancer cannot meet while it is on.
-    pub fn add_conditions(&self, node: i32, conditions: &mut Conditions) {
-        for published in self.published.load().iter().filter(|published| published.status.enabled) {
-            published
-                .status
-                .plan
-                .problems
-                .iter()
-                .for_each(|problem| conditions.add(Kind::BalancerProblem, node, problem));
-        }
+    /// Adds the health conditions of [`Balancer::conditions`].
+    pub fn add_conditions(&self, conditions: &mut Conditions) {
+        self.published.load().iter().for_each(|published| conditions.merge(&published.conditions));
+    }
+
+    /// Returns the first running reassignments, on the active controller.
+    #[must_use]
+    pub fn reassignments(&self, count_max: usize) -> Vec<MoveProgress> {
+        let published = self.published.load();
+        published.iter().flat_map(|one| &one.status.reassignments).take(count_max).cloned().collect()
     }
 
     /// Returns the metrics. The gauges are 0 except on the active controller.

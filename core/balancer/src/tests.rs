@@ -23,6 +23,8 @@ struct Fixture {
     /// Changes the report of node 2.
     second_report: fn(NodeReport) -> Result<NodeReport, String>,
     completes_copies: bool,
+    /// The size of each leader and of each new replica, given the time in seconds.
+    sizes: fn(f32) -> [f32; 2],
     assignment_count: usize,
 }
 
@@ -41,6 +43,7 @@ impl Fixture {
             loads: [1.0; 6],
             second_report: Ok,
             completes_copies: true,
+            sizes: |_| [1e6, 0.0],
             assignment_count: 0,
         };
         (1..=nodes).for_each(|node| fixture.register(node, Uuid::nil()));
@@ -100,17 +103,23 @@ impl Fixture {
     }
 
     fn status(&self) -> Status {
-        self.balancer.status(self.builder.current())
+        self.balancer.status(self.builder.current(), self.now_ms)
     }
 
     fn report(&self, node: NodeId) -> Result<NodeReport, String> {
         let mut shard = ShardLoad::default();
         (shard.is_healthy, shard.cpu) = (true, 1.0);
-        for (view, load) in
-            self.views().iter().zip(self.loads).filter(|(view, _)| view.leader.unwrap().node == node)
-        {
+        let [leader_bytes, copied_bytes] = (self.sizes)(self.now_ms as f32 / 1e3);
+        for (view, load) in self.views().iter().zip(self.loads) {
             let mut row = ReplicaLoad::default();
-            (row.group, row.is_leader, row.bytes, row.traffic) = (view.group, true, 1e6, [5e6 * load; 2]);
+            if view.leader.unwrap().node == node {
+                (row.group, row.is_leader, row.bytes, row.traffic) =
+                    (view.group, true, leader_bytes, [5e6 * load; 2]);
+            } else if view.adding.iter().any(|replica| replica.node == node) {
+                (row.group, row.bytes) = (view.group, copied_bytes);
+            } else {
+                continue;
+            }
             shard.replicas.push(row);
         }
         let report = NodeReport {
@@ -309,7 +318,7 @@ fn fixture_with_racks() -> Fixture {
 }
 
 fn has_problem(fixture: &Fixture, text: &str) -> bool {
-    fixture.status().plan.problems.iter().any(|problem| problem.contains(text))
+    fixture.balancer.conditions(fixture.builder.current()).iter().any(|one| one.to_string().contains(text))
 }
 
 #[test]
@@ -362,12 +371,58 @@ fn copies_that_a_throttle_stalls_are_reported_and_hold_up_no_other() {
         fixture.completes_copies = false;
         fixture.builder.set_broker_reachable(NodeId(3), false);
         fixture.run(100);
-        assert!(fixture.status().running.len() == 2 && !has_problem(&fixture, "catch up"));
+        assert!(fixture.status().running.len() == 2 && !has_problem(&fixture, "without progress"));
         fixture.run(900);
         assert_eq!(fixture.status().running.len(), running_count, "{:?}", fixture.status());
         assert!(has_problem(&fixture, text), "{:?}", fixture.status());
         fixture.completes_copies = true;
         fixture.run(60);
-        assert_eq!((fixture.replicas_on(3), fixture.status().plan.problems.len()), (0, 0));
+        assert_eq!((fixture.replicas_on(3), has_problem(&fixture, "")), (0, false));
     }
+}
+
+/// Starts an operator's move of the first partition from node 3 to node 4, while the balancer is off.
+fn fixture_with_a_move(sizes: fn(f32) -> [f32; 2]) -> Fixture {
+    let mut fixture = Fixture::new(4);
+    (fixture.sizes, fixture.completes_copies) = (sizes, false);
+    fixture.set("enable", "false");
+    let mut replicas = fixture.views()[0].target();
+    replicas[2] = Replica { node: NodeId(4), peer: PeerId(1_000) };
+    fixture.apply(&Command::PlaceReplicas { id: TOPIC, partition: 0, replicas });
+    fixture
+}
+
+#[test]
+fn a_slow_move_looks_different_from_a_stuck_one() {
+    let mut fixture = fixture_with_a_move(|seconds| [if seconds < 100.0 { 1e6 } else { 1e7 }, 1e3 * seconds]);
+    for _ in 0..60 {
+        fixture.run(10);
+        assert!(!has_problem(&fixture, ""), "a burst of records is no stall");
+    }
+    let shown = fixture.status().reassignments.remove(0);
+    assert_eq!((shown.bytes, shown.bytes_per_second, shown.age_ms / 10_000), (10_000_000, 1_000, 59));
+    assert!((590_000..=600_000).contains(&shown.copied_bytes) && !shown.is_held_up(), "{shown:?}");
+    assert_eq!((shown.from, shown.to), (vec![1, 2, 3], vec![1, 2, 4]));
+
+    fixture.builder.set_broker_reachable(NodeId(4), false);
+    fixture.run(10);
+    assert!(fixture.status().reassignments[0].blocked && !has_problem(&fixture, ""));
+    fixture.run(120);
+    assert!(has_problem(&fixture, "waits for node 4, which is down"));
+
+    let mut fixture = fixture_with_a_move(|seconds| [1e6 + 2e3 * seconds, 1e3 * seconds]);
+    fixture.run(130);
+    assert!(has_problem(&fixture, "the new replica to catch up"), "the leader grows faster than its copy");
+}
+
+#[test]
+fn a_pause_is_reported_although_it_ends_between_the_restarts_of_a_node() {
+    let mut fixture = Fixture::new(4);
+    for _ in 0..8 {
+        fixture.second_report = Ok;
+        fixture.run(30);
+        fixture.second_report = |report| Ok(NodeReport { uptime_ms: 0, ..report });
+        fixture.run(120);
+    }
+    assert!(has_problem(&fixture, "nodes keep restarting"));
 }

@@ -59,7 +59,7 @@ pub enum ClusterCommand {
         #[arg(long)]
         shrink: bool,
     },
-    /// Wait until a newly started node has joined the cluster as a voter, or allow a drained node to be
+    /// Wait until a newly started node has joined the cluster, or allow a drained node to be
     /// assigned partitions again.
     Add {
         /// The node's id.
@@ -73,7 +73,7 @@ pub enum ClusterCommand {
         /// The node's id.
         node: i32,
     },
-    /// Balance replicas and leaders across the nodes and their shards.
+    /// Spread the replicas and leaders of every topic across the nodes and their shards.
     Rebalance {
         /// Only show what would be moved.
         #[arg(long)]

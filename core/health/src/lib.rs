@@ -75,7 +75,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    NoController "no_controller" Critical "start or reconnect a majority of the nodes",
+    NoController "no_controller" Critical "start or reconnect a majority of the voters of the metadata quorum",
     ShardUnresponsive "shard_unresponsive" Critical "check the node's CPU and disk, and restart it if this lasts",
     DiskStalled "disk_stalled" Critical "check the disk and the kernel log",
     DiskFull "disk_full" Critical "delete records or topics, lower their retention, or add space",
@@ -90,7 +90,7 @@ kinds! {
     ReplicaCorrupt "replica_corrupt" Critical "start the other replicas, or see the server log for how to repair this one",
     SegmentUnrepairable "segment_unrepairable" Critical "start the other replicas and check the free space; without an intact replica, restore the file that the server log names",
     CoordinatorLoading "coordinator_loading" Critical "see the server log for errors of the coordinator's partition",
-    AclsStale "acls_stale" Critical "start or reconnect a majority of the nodes",
+    AclsStale "acls_stale" Critical "start or reconnect a majority of the voters of the metadata quorum",
     MirrorFailed "mirror_failed" Critical "correct the error that `mirror status` shows",
     RegistryUnavailable "registry_unavailable" Critical "check bind.registry, and the replicas and configs of _schemas",
     NodeUnreachable "node_unreachable" Degraded "start the node, or allow connections between the raft ports in both directions",
@@ -111,6 +111,12 @@ kinds! {
     BalancerProblem "balancer_problem" Warning "run `cluster balancer`",
     RegistryProblem "registry_problem" Warning "see the page on the schema registry in the manual",
     CertificateExpiring "certificate_expiring" Warning "renew the certificate",
+    #[doc(hidden)]
+    QuorumAtRisk "quorum_at_risk" Warning "start or replace the nodes that are down, or add nodes",
+    #[doc(hidden)]
+    MoveStalled "move_stalled" Warning "run `cluster status`, which lists the moves",
+    #[doc(hidden)]
+    PeerConnectionsLow "peer_connections_low" Warning "raise the open file limit of this node, and restart it",
     Reassigning "reassigning" Warning "wait until the reassignment is complete",
     #[doc(hidden)]
     AddedReplicaBehind "added_replica_behind" Degraded "stop no other node until they have caught up",
@@ -192,6 +198,12 @@ impl Conditions {
     /// Adds a condition of a node.
     pub fn add(&mut self, kind: Kind, node: i32, cause: &str) {
         self.entry(kind.name(), kind.severity(), node, cause, kind.remedy());
+    }
+
+    /// Like [`Self::add`], for a cause that has its own remedy. Internal.
+    #[doc(hidden)]
+    pub fn add_with_remedy(&mut self, kind: Kind, node: i32, (cause, remedy): (&str, &str)) {
+        self.entry(kind.name(), kind.severity(), node, cause, remedy);
     }
 
     /// Adds a partition to a condition.

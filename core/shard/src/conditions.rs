@@ -200,7 +200,7 @@ impl Shard {
                     "partitions led by this node are below min.insync.replicas: acks=all is rejected",
                 );
             }
-            if partition.in_sync.count() < view.replicas.len() {
+            if view.is_under_replicated(partition.in_sync.nodes()) {
                 add(Kind::UnderReplicated, group, "partitions led by this node are under-replicated");
             }
             if view.replicas.iter().any(|replica| context.lacks_records(group, replica.peer)) {
@@ -283,6 +283,7 @@ impl Shard {
         }
         if let Some(controller) = &self.controller {
             controller.add_waiting_directories(conditions);
+            controller.add_quorum_risk(context, conditions);
             controller.add_replaced_directories(context, conditions);
         }
         // No replica may be left to report these partitions.

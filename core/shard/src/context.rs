@@ -255,10 +255,12 @@ impl ShardContext {
         matches!(self.driver.leadership(group), Some(Leadership::Elected { .. }))
     }
 
-    /// Returns whether this node is part of a majority, none of which reaches more nodes than it does.
+    /// Returns whether this node reaches a majority of the voters, none of which reaches more nodes than it does.
     fn is_well_connected(&self) -> bool {
-        let peers = self.nodes_up.difference(&self.health.silent_nodes).count();
-        2 * (peers + 1) > self.snapshot.brokers.len() && self.health.of(self.node).impairment.is_none()
+        let is_heard = |node| {
+            node == self.node || self.nodes_up.contains(&node) && !self.health.silent_nodes.contains(&node)
+        };
+        self.snapshot.is_majority_of_voters(is_heard) && self.health.of(self.node).impairment.is_none()
     }
 
     /// Returns the leader according to Raft or the metadata snapshot, or `None` if the last known leader is

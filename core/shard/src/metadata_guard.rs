@@ -116,7 +116,7 @@ impl ShardContext {
         true
     }
 
-    /// Returns whether this shard reaches the last active controller that it knows of, and a majority of all nodes.
+    /// Returns whether this shard reaches the last active controller that it knows of, and a majority of the voters.
     #[inline]
     pub(crate) fn follows_controller(&self) -> bool {
         let is_reached = |node| node == self.node || self.nodes_up.contains(&node);
@@ -124,12 +124,16 @@ impl ShardContext {
             || self.snapshot.controller.is_some_and(is_reached) && !self.is_cut_off()
     }
 
-    /// Returns whether this shard reaches no majority of all nodes.
+    /// Returns whether there may be an active controller that this shard does not reach. The voters that it knows of may have been
+    /// replaced, so without its controller it also needs a majority of all nodes.
     pub(crate) fn is_cut_off(&self) -> bool {
-        let nodes = &self.snapshot.brokers;
-        let reached_count =
-            nodes.keys().filter(|node| **node == self.node || self.nodes_up.contains(node)).count();
-        nodes.len() > 1 && 2 * reached_count <= nodes.len()
+        let (snapshot, is_reached) =
+            (&self.snapshot, |node| node == self.node || self.nodes_up.contains(&node));
+        let reaches_most_nodes =
+            || 2 * snapshot.brokers.keys().filter(|node| is_reached(**node)).count() > snapshot.brokers.len();
+        snapshot.brokers.len() > 1
+            && !(snapshot.is_majority_of_voters(is_reached)
+                && (snapshot.controller.is_some_and(is_reached) || reaches_most_nodes()))
     }
 
     /// Returns whether a recovery that this shard does not know of may have given this node up.

@@ -372,7 +372,9 @@ impl Shard {
                     totals.moving += usize::from(self.is_reassigning(partition));
                     let in_sync = self.isr_of(partition);
                     let count = in_sync.nodes.len();
-                    totals.under_replicated += usize::from(count < in_sync.replica_count);
+                    let view = self.context.partition_view(*group);
+                    totals.under_replicated +=
+                        usize::from(view.is_some_and(|view| view.is_under_replicated(&in_sync.nodes)));
                     let min_isr = self.context.required_in_sync(*group);
                     totals.under_min_isr += usize::from(count < min_isr);
                     totals.at_min_isr += usize::from(count == min_isr);

@@ -180,7 +180,7 @@ fn catching_up_reason(
         return None;
     }
     if super::cluster::metadata_report(replies).is_some_and(|metadata| metadata.is_joining) {
-        return Some("catching up: this node is not yet a voter in the metadata quorum".to_owned());
+        return Some("catching up: this node has not yet joined the metadata quorum".to_owned());
     }
     let is_settled = |since_ms: &u64| since_ms + PARTIAL_NETWORK_DETECTION_MS <= clock::boottime_ms();
     let are_peers_down = state.accepting_since_ms.get().is_none_or(is_settled)
@@ -206,14 +206,20 @@ fn no_leader_reason(snapshot: &Snapshot, replies: &Replies) -> Option<String> {
         // A cluster that has not formed yet reports its own reason.
         "absent" if replies.reports.iter().any(|report| report.obstacle.is_some()) => None,
         _ => {
-            let unreachable_nodes: Vec<String> =
-                unreachable_brokers(snapshot, metadata).iter().map(ToString::to_string).collect();
-            let members = snapshot.brokers.len();
+            let unreachable = unreachable_brokers(snapshot, metadata);
+            let unreachable_nodes: Vec<String> = snapshot
+                .voters()
+                .filter(|node| unreachable.contains(node))
+                .map(|node| node.to_string())
+                .collect();
+            let members = snapshot.voters().count();
+            let command =
+                if unreachable.len() + 1 < snapshot.brokers.len() { "recover-quorum" } else { "recover" };
             Some(match unreachable_nodes.len() * 2 >= members.max(1) && members > 1 {
                 true => format!(
-                    "the metadata quorum has lost its majority: of {members} nodes, these are unreachable \
+                    "the metadata quorum has lost its majority: of {members} voters, these are unreachable \
                      from this node: {}; no metadata can be changed and no writes are acknowledged until \
-                     one of them is back (if their disks are lost, run chronik-server cluster recover \
+                     one of them is back (if their disks are lost, run chronik-server cluster {command} \
                      --unsafe)",
                     unreachable_nodes.join(", ")
                 ),

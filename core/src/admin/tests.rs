@@ -215,7 +215,7 @@ fn lost_majority_reason_lists_the_unreachable_nodes() {
     let (status, body) = node_in_three_node_cluster("unknown", &[]).json("/health");
     assert_eq!(status, 503);
     let reason = body["reasons"][0].as_str().unwrap();
-    assert!(reason.starts_with("the metadata quorum has lost its majority: of 3 nodes"), "{reason}");
+    assert!(reason.starts_with("the metadata quorum has lost its majority: of 3 voters"), "{reason}");
     assert!(reason.contains(": 2, 3;") && reason.contains("recover --unsafe"), "{reason}");
     let (status, body) = node_in_three_node_cluster("unknown", &[2, 3]).json("/health");
     assert_eq!((status, body["reasons"][0].as_str().unwrap().contains("election")), (503, true));

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
+use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use chronik_core::cli::{Command, Invocation};
+use chronik_core::cli::{Cli, Command, Invocation};
 use chronik_core::commands::{cluster, config, store};
 use chronik_core::config::cli::{CONFIG_VARIABLE, LogCommand, RepairArgs, StartArgs};
 use chronik_core::config::server::{self, LogFormat, ServerConfig};
@@ -13,11 +15,14 @@ use chronik_core::node::{dump, repair};
 use chronik_core_cli::security::args::SecurityCommand;
 use chronik_core_cli::{consume, group, produce, security, topic};
 use chronik_net::rt::panics;
+use chronik_net_client::client::Deadline;
 use chronik_text::file::{self, Latin1};
 use chronik_text::path::expand_home;
 use chronik_text::terminal::printable_lines;
 use chronik_wal::records::Detail;
 use tracing_subscriber::EnvFilter;
+
+const ADDRESS_FILE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
@@ -26,7 +31,15 @@ fn main() -> ExitCode {
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
     let cli = match Invocation::parse(std::env::args_os()).unwrap_or_else(|error| error.exit()) {
         Invocation::Exported(cli) => *cli,
+        Invocation::StartWithAddressFile(mut args, path) => match read_address_file(&path) {
+            Ok(address) => {
+                args.advertise = Some(address);
+                Cli { command: Some(Command::Start(args)) }
+            }
+            Err(message) => return fail(&message),
+        },
         Invocation::WaitForHealth(args) => return chronik_core_cli::cluster::wait_for_health(&args),
+        Invocation::RecoverQuorum(args, as_json) => return cluster::recover_quorum::run(&args, as_json),
         Invocation::RecoverPartitions(parsed) => {
             let (args, client, timeout_secs) = *parsed;
             return chronik_core_cli::cluster::recover_partitions::run(&args, &client, timeout_secs);
@@ -85,6 +98,24 @@ fn start(args: &StartArgs) -> Result<(), String> {
     let config = configuration(args)?;
     log_to_stderr(&config)?;
     node::run(&config).map_err(|error| error.to_string())
+}
+
+/// Waits for the file of `--advertise-file`, and returns the address in it.
+fn read_address_file(path: &Path) -> Result<String, String> {
+    let deadline = Deadline::after(ADDRESS_FILE_TIMEOUT);
+    loop {
+        let reason = match file::read(path, Latin1::InComments) {
+            Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
+            Ok(_) => "it is empty".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        if !deadline.wait_for_next_poll() {
+            return Err(format!(
+                "cannot read --advertise-file {}: {reason}; write HOST:PORT into it within a minute of the start",
+                path.display()
+            ));
+        }
+    }
 }
 
 fn configuration(args: &StartArgs) -> Result<ServerConfig, String> {

@@ -21,8 +21,8 @@ const FILES_MIN: usize = 32;
 const FILES_MAX: usize = 8_192;
 /// Minimum number of client connections that the limit must allow for the node to start.
 const CONNECTIONS_MIN: usize = 64;
-/// Maximum number of inbound peer connections: enough for sixteen nodes of 256 shards.
-const PEER_CONNECTIONS_MAX: usize = 4_096;
+/// Number of inbound peer connections from which they get a sixteenth of the limit, instead of an eighth.
+const PEER_CONNECTIONS_AMPLE: usize = 4_096;
 
 /// The number of descriptors assigned to each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +47,11 @@ pub struct TooFewDescriptors {
     limit: usize,
     shards: u16,
     needed: usize,
+}
+
+/// Returns the number of inbound peer connections that an open file limit allows. Each shard of each other node opens one.
+pub(crate) fn peer_connections_max(limit: usize) -> usize {
+    (limit / 8).min(PEER_CONNECTIONS_AMPLE).max(limit / 16)
 }
 
 impl DescriptorBudget {
@@ -76,7 +81,7 @@ impl DescriptorBudget {
     pub(super) fn divide(limit: u64, shards: u16, has_peers: bool) -> Result<Self, TooFewDescriptors> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let internal_count = NODE_DESCRIPTORS + DESCRIPTORS_PER_SHARD * usize::from(shards);
-        let peer_connections = if has_peers { (limit / 8).min(PEER_CONNECTIONS_MAX) } else { 0 };
+        let peer_connections = if has_peers { peer_connections_max(limit) } else { 0 };
         let minimum = internal_count + FILES_MIN + CONNECTIONS_MIN;
         let Some(rest) = limit.checked_sub(minimum + 2 * peer_connections) else {
             let needed = if has_peers { (minimum * 4).div_ceil(3) } else { minimum };
@@ -141,8 +146,9 @@ mod tests {
     }
 
     #[test]
-    fn unlimited_descriptors_give_the_maximum_shares() {
-        let budget = DescriptorBudget::divide(u64::MAX, 4, true).unwrap();
-        assert_eq!((budget.files, budget.peer_connections), (FILES_MAX, PEER_CONNECTIONS_MAX));
+    fn only_the_limit_bounds_the_number_of_nodes() {
+        let nodes = |limit| DescriptorBudget::divide(limit, 96, true).unwrap().peer_connections / 96 + 1;
+        assert_eq!([65_536, 524_288, 1 << 20].map(nodes), [43, 342, 683]);
+        assert_eq!(DescriptorBudget::divide(u64::MAX, 4, true).unwrap().files, FILES_MAX);
     }
 }

@@ -74,6 +74,11 @@ pub const GROUP_PAGE: i32 = DRAINING + 13;
 #[doc(hidden)]
 pub const CURRENT_METADATA: i32 = DRAINING + 14;
 
+/// The tag of a disk's capacity without its reserve, and of its used bytes (two `u64`), in the log directory of a DescribeLogDirs
+/// response that has [`SHARDS`]. Internal.
+#[doc(hidden)]
+pub const DISK_USE: i32 = DRAINING + 15;
+
 /// Encodes the value of the [`DRAINING`] or [`REGISTRY`] field in a request.
 pub fn encode_draining_flag(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()

@@ -12,6 +12,8 @@
 //! A removed replica may be unaware of its removal and request pre-votes. Replicas that are in contact with a
 //! leader do not grant them.
 
+use std::collections::BTreeSet;
+
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
 use raft::ProgressState;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
@@ -167,6 +169,38 @@ impl Driver {
             proposal.set_transition(ConfChangeTransition::Explicit);
         }
         self.propose_configuration(group, &proposal)
+    }
+
+    /// Makes these members the voters, and all others learners, through a joint configuration like [`Self::change_members`]. A
+    /// leader that is not one of them transfers leadership instead, if one of them is a voter already.
+    #[doc(hidden)]
+    pub fn change_voters(
+        &mut self,
+        group: RaftGroupId,
+        voters: &BTreeSet<PeerId>,
+    ) -> Result<(), ProposeError> {
+        let slot = self.slot_of(group).ok_or(ProposeError::UnknownGroup(group))?;
+        let led = self.group_at(slot);
+        led.check_proposable(0)?;
+        let present = BTreeSet::from_iter(led.storage().configuration.voters.iter().copied().map(PeerId));
+        voters.difference(&present).try_for_each(|peer| led.check_change(MemberChange::Promote(*peer)))?;
+        let leaving = Vec::from_iter(present.difference(voters).copied().map(MemberChange::Remove));
+        if !voters.contains(&led.peer) && led.transfer_target(&leaving).is_some() {
+            return Err(self.transfer_to_best_voter(slot, &leaving));
+        }
+        let mut proposal = ConfChangeV2::default();
+        proposal.set_transition(ConfChangeTransition::Explicit);
+        for peer in voters.symmetric_difference(&present) {
+            let mut single = ConfChangeSingle::default();
+            single.set_change_type(if voters.contains(peer) {
+                ConfChangeType::AddNode
+            } else {
+                ConfChangeType::AddLearnerNode
+            });
+            single.node_id = peer.0;
+            proposal.mut_changes().push(single);
+        }
+        self.propose_configuration(group, &proposal).map(drop)
     }
 
     /// Returns whether the applied configuration needs a majority of both the old and the new voters.

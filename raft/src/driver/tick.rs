@@ -113,6 +113,11 @@ impl Driver {
             self.counters.group_ticks += tick_count as u64;
             return true;
         }
+        if group.id == RaftGroupId::METADATA && !group.node.raft.promotable() {
+            group.look_for_leader();
+            self.mark_dirty(slot);
+            return true;
+        }
         if !group.is_electable() {
             return false;
         }

@@ -385,6 +385,9 @@ impl Group {
         let elapsed = self.node.raft.election_elapsed;
         self.node.tick();
         let has_timer_reset = self.node.raft.election_elapsed <= elapsed;
+        if is_leader && self.node.raft.state != StateRole::Leader && self.id == RaftGroupId::METADATA {
+            self.wake_learners();
+        }
         if has_timer_reset && is_leader {
             self.retry_snapshots();
         } else if has_timer_reset {

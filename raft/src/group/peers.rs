@@ -77,6 +77,34 @@ impl Group {
         }
     }
 
+    /// Called when the election timer of a learner expires. It cannot campaign, so it would otherwise keep a leader that has
+    /// stepped down, and a quiescent leader would not notice that it has woken. Any message makes it that leader's straggler.
+    pub(crate) fn look_for_leader(&mut self) {
+        self.forget_leader(PeerId(self.node.raft.leader_id));
+        let voters = self.storage().configuration.voters.clone();
+        let raft = &mut self.node.raft;
+        raft.election_elapsed = 0;
+        if raft.term == 0 {
+            return;
+        }
+        for voter in voters {
+            let mut message = raft::eraftpb::Message::default();
+            message.set_msg_type(MessageType::MsgHeartbeatResponse);
+            (message.from, message.to, message.term) = (raft.id, voter, raft.term);
+            raft.msgs.push(message);
+        }
+    }
+
+    /// Called by a leader that has stepped down. Its requests for pre-votes wake the quiescent voters, so the learners get one too.
+    pub(crate) fn wake_learners(&mut self) {
+        for learner in self.storage().configuration.learners.clone() {
+            let (raft, mut message) = (&mut self.node.raft, raft::eraftpb::Message::default());
+            message.set_msg_type(MessageType::MsgRequestPreVote);
+            (message.from, message.to, message.term) = (raft.id, learner, raft.term + 1);
+            raft.msgs.push(message);
+        }
+    }
+
     /// Starts an election with a pre-vote, even if the previous pre-vote has had no response yet. Does
     /// nothing if the replica has already passed the pre-vote and is a candidate. Returns whether an election
     /// started.

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chronik_core_shard::Event;
 use chronik_core_shard::message::{PeerMessage, PeerOut};
+use chronik_wal::types::RaftGroupId;
 use chronik_wal::types::ShardId;
 use rand::Rng;
 
@@ -261,6 +262,16 @@ impl World {
             return;
         }
         self.network.messages_sent += 1;
+        if self.plan.has_lasting_losses {
+            let is_controller =
+                self.observer.leader(RaftGroupId::METADATA).is_some_and(|leader| leader.node == from);
+            let is_metadata = matches!(out.message, PeerMessage::Raft { group: RaftGroupId::METADATA, .. });
+            self.count(match (is_controller, is_metadata) {
+                (true, true) => "metadata log messages of the active controller",
+                (true, false) => "other messages of the active controller",
+                (false, _) => "messages of the other nodes",
+            });
+        }
         if matches!(out.message, PeerMessage::Raft { .. } | PeerMessage::Heartbeats(_)) {
             self.network.raft_messages_sent += 1;
         }

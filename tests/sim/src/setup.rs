@@ -89,6 +89,8 @@ pub struct RunPlan {
     pub has_late_cancels: bool,
     /// Whether its operator does nothing but give up nodes that return before one of the survivors knows of that.
     pub has_early_returns: bool,
+    /// In the large mode, whether the only faults of a round are those of [`RunPlan::lasting_losses`].
+    pub has_lasting_losses: bool,
     /// Whether its operator does nothing but reverse each move that is finished, while the leaders' reports are delayed.
     pub has_reversed_moves: bool,
     /// Whether every round gives up nodes, all of which still have their disks.
@@ -205,6 +207,7 @@ impl RunPlan {
             is_large: false,
             has_late_cancels: false,
             has_early_returns: false,
+            has_lasting_losses: false,
             has_reversed_moves: false,
             has_returning_nodes: false,
             has_lifted_retention: false,

@@ -299,7 +299,7 @@ impl World {
         self.queue.schedule_after(5_000, WorldEvent::FaultStep);
         while self.phase != Phase::Done {
             self.report.steps += 1;
-            if self.report.steps > STEPS_MAX {
+            if self.report.steps > STEPS_MAX * (self.plan.nodes as u64).div_ceil(9).pow(2) {
                 return Err(self.failure_message("the run exceeded its maximum number of steps"));
             }
             if let Err(reason) = self.step() {

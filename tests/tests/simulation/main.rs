@@ -119,6 +119,22 @@ fn fresh_seeds_of_early_returns() {
     run_fresh_seeds(SINGLE_NODE_STEPS, RunPlan::early_returns);
 }
 
+/// The metadata quorum replaces its dead voters, and health names the moves that cannot progress.
+#[test]
+fn fresh_seeds_of_lasting_losses() {
+    run_fresh_seeds(SINGLE_NODE_STEPS / 10, RunPlan::lasting_losses);
+}
+
+/// Prints the message counts and the failover time of core/docs/sizing.md.
+#[test]
+#[ignore = "a measurement"]
+#[expect(clippy::print_stderr, reason = "prints the measurement")]
+fn on_demand_a_hundred_nodes() {
+    let report = run(&RunPlan { nodes: 100, ..RunPlan::lasting_losses(1) })
+        .unwrap_or_else(|reason| panic!("{reason}"));
+    eprintln!("{report:?}");
+}
+
 /// Simulates large clusters whose operator gives up nodes that are only paused or switched off.
 #[test]
 fn fresh_seeds_of_nodes_mistaken_for_dead() {

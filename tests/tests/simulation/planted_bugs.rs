@@ -497,6 +497,9 @@ fn planted_bugs_of_large_clusters_are_found() {
     assert_planted_bug_is_detected(bug, 3, RunPlan::late_cancels);
     let bug = PlantedBug::Internal(InternalBug::ReturnedNodeAccepted);
     assert_planted_bug_is_detected(bug, 1, RunPlan::early_returns);
+    for bug in [InternalBug::DeadVotersKept, InternalBug::StalledMovesUnreported] {
+        assert_planted_bug_is_detected(PlantedBug::Internal(bug), 1, RunPlan::lasting_losses);
+    }
     for bug in [InternalBug::DroppedReplicaAdded, InternalBug::PromotedAlone] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), 1, RunPlan::reversed_moves);
     }

@@ -364,3 +364,27 @@ fn check_empty_cleanup_policy(broker: &Broker, shell: &Shell) {
     }
     assert_eq!(shell.run_ok("consume kept --until-end"), "2\n");
 }
+
+#[test]
+fn a_node_advertises_the_address_that_is_written_after_its_start() {
+    let _machine = chronik_tests::lock::machine_shared();
+    let directory = chronik_tests::paths::scratch("advertise-file");
+    let (path, address) =
+        (directory.path().join("address"), format!("127.0.0.1:{}", chronik_tests::process::free_port()));
+    let mut command = Command::new(server_binary());
+    command
+        .args(["start", "--shards", "1", "--admin", "127.0.0.1:0", "--kafka", &address, "--advertise-file"])
+        .arg(&path);
+    command.arg("--data-dir").arg(directory.path().join("data")).env("CHRONIK_ADVERTISE", "localhost:9092");
+    let _node = Process::start("node", &mut command, &directory.path().join("node.log")).unwrap();
+    std::thread::sleep(Duration::from_millis(300));
+    std::fs::write(&path, "localhost:32768\n").unwrap();
+    chronik_tests::process::eventually(
+        "the node advertises that address",
+        chronik_tests::cluster::FORMATION_TIMEOUT,
+        || {
+            chronik_tests::cluster::view::View::fetch(&address)
+                .is_ok_and(|view| format!("{view:?}").contains("32768"))
+        },
+    );
+}

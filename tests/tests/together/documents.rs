@@ -20,7 +20,7 @@ use chronik_tests::documents::{Page, collect_files, pages, split_shell_words, ta
 use chronik_tests::paths;
 
 /// Number of rules in `core/docs/safety.md`.
-const RULES: usize = 40;
+const RULES: usize = 41;
 
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();

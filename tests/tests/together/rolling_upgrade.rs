@@ -198,3 +198,26 @@ fn on_demand_five_nodes_get_new_disks_in_the_middle_of_an_upgrade_and_a_rollback
     });
     assert_eq!(cluster.readable("pair"), 10);
 }
+
+#[test]
+#[ignore = "needs the server of an older commit"]
+fn on_demand_five_nodes_choose_their_voters_after_the_upgrade_and_all_vote_after_a_rollback() {
+    let _machine = lock::machine_shared();
+    let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
+    // Only three voters survive the loss of the first rack.
+    let racks = (1..).zip(["a", "a", "a", "b", "c"].map(str::to_owned)).collect();
+    let options = Options { server: Some(older.clone()), racks, ..Options::five_nodes() };
+    let mut cluster = Cluster::start_with("five-voters", options);
+    let newer = server_binary();
+    let upgrade = (1..=5).map(|node| (node, &newer, if node == 5 { 2 } else { 0 }));
+    for (node, version, observer_count) in upgrade.chain((1..=5).map(|node| (node, &older, 0))) {
+        cluster.stop(node);
+        cluster.spawn_with_binary(node, version);
+        cluster.wait_responding(node, FORMATION_TIMEOUT);
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        cluster.wait(&format!("there are {observer_count} observers"), FORMATION_TIMEOUT, |cluster| {
+            cluster.try_command("cluster status").1.matches("observer").count() == observer_count
+        });
+    }
+    cluster.run_command("topic create t");
+}

@@ -256,6 +256,10 @@ pub enum InternalBug {
     TransactionalBatchesHandedOver,
     /// A growing WAL takes the last free space of its disk.
     WalFloorIgnored,
+    /// A dead node stays a voter of the metadata quorum.
+    DeadVotersKept,
+    /// A reassignment that makes no progress becomes no health condition.
+    StalledMovesUnreported,
 }
 
 #[cfg(debug_assertions)]

@@ -2,7 +2,7 @@
 //!
 //! A *resource* is a node or a shard. The nodes come first, and a node's load is the average of its shards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use crate::bounds::Bounds;
@@ -27,6 +27,14 @@ pub(crate) struct Layout<'a> {
     hosted: Vec<Vec<usize>>,
     /// The numbers of replicas and of leaders of each node.
     pub(crate) counts: Vec<[f64; 2]>,
+    /// Those numbers by topic and node.
+    pub(crate) topic_counts: HashMap<(usize, usize), [f64; 2]>,
+    /// Their sums over the healthy nodes: in all, and by topic.
+    pub(crate) healthy_counts: [f64; 2],
+    pub(crate) healthy_topic_counts: Vec<[f64; 2]>,
+    pub(crate) healthy_size: f64,
+    /// Whether the spreading of topics only redirects the replicas that the plan already copies.
+    pub(crate) only_redirects: bool,
     /// The expected use of each disk. A replica that leaves still counts, because it may leave last.
     pub(crate) used_bytes: Vec<f64>,
     /// Each change, with the replicas before it.
@@ -51,6 +59,23 @@ impl<'a> Layout<'a> {
             owners,
             first_shards,
             counts: vec![[0.0; 2]; nodes.len()],
+            topic_counts: HashMap::new(),
+            only_redirects: false,
+            healthy_counts: [0.0; 2],
+            healthy_topic_counts: vec![
+                [0.0; 2];
+                cluster
+                    .partitions
+                    .iter()
+                    .filter_map(|one| one.topic)
+                    .max()
+                    .map_or(0, |last| last + 1)
+            ],
+            healthy_size: nodes
+                .iter()
+                .filter(|node| node.state == NodeState::Healthy)
+                .map(|node| node.shards as f64)
+                .sum(),
             used_bytes: nodes.iter().map(|node| node.used_bytes).collect(),
             history: Vec::new(),
         };
@@ -140,6 +165,12 @@ impl<'a> Layout<'a> {
     }
 
     pub(crate) fn has_space(&self, partition: usize, node: usize, reason: Reason) -> bool {
+        self.is_below_limit(partition, node, reason)
+            || self.used_bytes[node] + self.cluster.partitions[partition].space()
+                < self.cluster.nodes[node].allowance_bytes
+    }
+
+    pub(crate) fn is_below_limit(&self, partition: usize, node: usize, reason: Reason) -> bool {
         self.disk_share(node, self.cluster.partitions[partition].space())
             <= reason.disk_limit(self.cluster.disk_limit)
     }
@@ -173,8 +204,19 @@ impl<'a> Layout<'a> {
         let (partition, mut loads) = (&self.cluster.partitions[index], std::mem::take(&mut self.loads));
         for (position, &node) in self.replicas[index].iter().enumerate() {
             self.add_load(&mut loads, index, node, sign * partition.load_at(position));
-            self.counts[node][0] += sign;
-            self.counts[node][1] += if position == 0 { sign } else { 0.0 };
+            let add = |counts: &mut [f64; 2]| {
+                counts[0] += sign;
+                counts[1] += if position == 0 { sign } else { 0.0 };
+            };
+            add(&mut self.counts[node]);
+            partition
+                .topic
+                .into_iter()
+                .for_each(|topic| add(self.topic_counts.entry((topic, node)).or_default()));
+            if self.is_healthy(node) {
+                add(&mut self.healthy_counts);
+                partition.topic.into_iter().for_each(|topic| add(&mut self.healthy_topic_counts[topic]));
+            }
             if !partition.replicas.contains(&node) {
                 self.used_bytes[node] += sign * partition.space();
             }
@@ -227,7 +269,10 @@ impl<'a> Layout<'a> {
             let (original, replicas) =
                 (&self.cluster.partitions[partition], self.replicas[partition].clone());
             let copies = replicas.iter().any(|node| !original.replicas.contains(node));
-            if copies || replicas[0] != original.replicas[0] {
+            if copies
+                || replicas.len() != original.replicas.len()
+                || replicas.first() != original.replicas.first()
+            {
                 moves.push((
                     (reason, copies, -original.load_at(0) as i64),
                     Move { partition, replicas, reason },

@@ -1,21 +1,25 @@
-//! The planner of the load balancer (core/docs/balancer.md). Pure; runs on the balancer's thread, never on a shard.
+//! The planner of the load balancer (core/docs/balancer.md) and of the commands that move replicas. Pure; never runs on a shard.
 //!
 //! The goals, in order: replication factor, rack spread and disks (`repair.rs`), even load (`load.rs`, `heavy.rs`), and
-//! even counts (`counts.rs`). Each changes a `layout.rs`. `bounds.rs` computes how even the load can get, and
-//! `status.rs` has what the commands and the console show.
+//! even counts (`topics.rs`, `counts.rs`). Each changes a `layout.rs`. `bounds.rs` computes how even the load can get, and
+//! `status.rs` has what the commands and the console show. `commands.rs` plans for the commands, which also even out the
+//! counts of the shards (`shards.rs`).
 //!
-//! Invariants: a goal never undoes an earlier one. A partition keeps its number of replicas. Only a healthy node gains a
+//! Invariants: a goal never undoes an earlier one. The balancer keeps the number of replicas. Only a healthy node gains a
 //! replica or a leader. Each goal starts at a higher threshold than it stops at, so that noise moves nothing.
 
 #![warn(unreachable_pub)]
 
 mod bounds;
+pub mod commands;
 mod counts;
 mod heavy;
 mod layout;
 mod load;
 mod repair;
+mod shards;
 pub mod status;
+mod topics;
 
 // Only for the features that it enables in other dependencies.
 use chronik_features as _;
@@ -56,6 +60,8 @@ pub struct Node {
     pub used_bytes: f64,
     /// The bytes of replicas that are leaving, or whose files may not be deleted yet. They make no room for others.
     pub leaving_bytes: f64,
+    /// The use up to which the disk may be filled although it is above its limit. Only commands set it.
+    pub allowance_bytes: f64,
 }
 
 /// The goals for which a partition may move.
@@ -77,6 +83,8 @@ pub enum Mobility {
 pub struct Partition {
     /// The Raft group id, which determines the shard on each node.
     pub group: u64,
+    /// The number of its topic, counted from 0, if that is to be spread.
+    pub topic: Option<usize>,
     /// The positions of its nodes in [`Cluster::nodes`], the leader first.
     pub replicas: Vec<usize>,
     /// The load of each replica.

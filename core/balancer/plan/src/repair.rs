@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::layout::{Layout, cheapest, sort_descending};
+use crate::topics::Counted;
 use crate::{Mobility, NodeState, Reason};
 
 /// A disk that is itself rather full relieves another only if it stays emptier by this share.
@@ -11,6 +12,19 @@ const DISK_MARGIN: f64 = 0.05;
 impl Layout<'_> {
     /// Returns the goals that cannot be met, each with its node.
     pub(crate) fn repair(&mut self) -> Vec<(Reason, usize)> {
+        let mut unmet = self.replace_dead_replicas();
+        unmet.extend(self.spread_over_racks());
+        let mut full: Vec<usize> = (0..self.cluster.nodes.len())
+            .filter(|node| self.disk_share(*node, 0.0) > self.cluster.disk_limit)
+            .collect();
+        sort_descending(&mut full, |node| self.disk_share(*node, 0.0));
+        unmet.extend(
+            full.into_iter().filter(|node| !self.relieve_disk(*node)).map(|node| (Reason::DiskSpace, node)),
+        );
+        unmet.into_iter().collect()
+    }
+
+    pub(crate) fn replace_dead_replicas(&mut self) -> BTreeSet<(Reason, usize)> {
         let (nodes, partitions, mut unmet) = (&self.cluster.nodes, &self.cluster.partitions, BTreeSet::new());
         for node in (0..nodes.len()).filter(|node| nodes[*node].state == NodeState::Dead) {
             let mut hosted = self.hosted(node);
@@ -21,6 +35,11 @@ impl Layout<'_> {
                 }
             }
         }
+        unmet
+    }
+
+    pub(crate) fn spread_over_racks(&mut self) -> BTreeSet<(Reason, usize)> {
+        let (nodes, partitions, mut unmet) = (&self.cluster.nodes, &self.cluster.partitions, BTreeSet::new());
         let mut one_of_each_rack = self.healthy.clone();
         one_of_each_rack.sort_by_key(|node| nodes[*node].rack);
         one_of_each_rack.dedup_by_key(|node| nodes[*node].rack);
@@ -38,13 +57,7 @@ impl Layout<'_> {
                 }
             }
         }
-        let mut full: Vec<usize> =
-            (0..nodes.len()).filter(|node| self.disk_share(*node, 0.0) > self.cluster.disk_limit).collect();
-        sort_descending(&mut full, |node| self.disk_share(*node, 0.0));
-        unmet.extend(
-            full.into_iter().filter(|node| !self.relieve_disk(*node)).map(|node| (Reason::DiskSpace, node)),
-        );
-        unmet.into_iter().collect()
+        unmet
     }
 
     /// Moves a replica to the best allowed node. Returns whether there is one.
@@ -55,6 +68,18 @@ impl Layout<'_> {
         reason: Reason,
         is_allowed: impl Fn(&Self, usize) -> bool,
     ) -> bool {
+        let node = self.best_node(index, position, reason, is_allowed);
+        node.map(|node| self.place(index, position, node, reason)).is_some()
+    }
+
+    /// Returns the best allowed node for the replica at a position, which may follow the last one.
+    pub(crate) fn best_node(
+        &self,
+        index: usize,
+        position: usize,
+        reason: Reason,
+        is_allowed: impl Fn(&Self, usize) -> bool,
+    ) -> Option<usize> {
         let partition = &self.cluster.partitions[index];
         let cost = |node| {
             let load = partition.load_at(position);
@@ -62,8 +87,9 @@ impl Layout<'_> {
                 if load > 0.0 { self.ratios_with(&self.loads, index, node, load).iter().sum() } else { 0.0 };
             Some((
                 self.rack_mates(index, position, node),
-                !self.has_space(index, node, Reason::Load),
+                !self.is_below_limit(index, node, Reason::Load),
                 load,
+                partition.topic.map(|topic| -self.node_gain(Some(topic), Counted::Replicas, node, 1.0)),
                 self.counts[node][0] / self.size(node),
             ))
         };
@@ -72,10 +98,7 @@ impl Layout<'_> {
                 && self.has_space(index, node, reason)
                 && is_allowed(self, node)
         };
-        let node = (partition.mobility != Mobility::Pinned)
-            .then(|| cheapest(&self.healthy, cost, is_possible))
-            .flatten();
-        node.map(|node| self.place(index, position, node, reason)).is_some()
+        (partition.mobility != Mobility::Pinned).then(|| cheapest(&self.healthy, cost, is_possible)).flatten()
     }
 
     /// Returns whether the disk ends below the limit.

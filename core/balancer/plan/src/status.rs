@@ -34,6 +34,53 @@ pub struct Status {
     pub running: Vec<PartitionMove>,
     /// The last moves that have ended, the newest first.
     pub recent: Vec<EndedMove>,
+    /// The number of running reassignments, whoever has started them.
+    pub reassignment_count: usize,
+    /// The first of them: those that are held up, and then the oldest.
+    pub reassignments: Vec<MoveProgress>,
+}
+
+/// A running reassignment.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct MoveProgress {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// The old replicas.
+    pub from: Vec<i32>,
+    /// The new replicas.
+    pub to: Vec<i32>,
+    /// The bytes to copy in all.
+    pub bytes: u64,
+    /// The bytes that the new replicas have.
+    pub copied_bytes: u64,
+    /// The rate between the last two measurements.
+    pub bytes_per_second: u64,
+    /// The time since this active controller first saw it.
+    pub age_ms: u64,
+    /// A phrase that follows "waits for".
+    pub waits_for: String,
+    /// Whether it waits for a node that is down or impaired.
+    pub blocked: bool,
+    /// Whether it has made no progress for two windows.
+    pub stalled: bool,
+}
+
+impl MoveProgress {
+    /// Returns whether it is blocked or stalled, rather than only slow.
+    #[must_use]
+    pub fn is_held_up(&self) -> bool {
+        self.blocked || self.stalled
+    }
+
+    /// Returns what it waits for, and whether it is stalled.
+    #[must_use]
+    pub fn state(&self) -> String {
+        format!("{}{}", self.waits_for, if self.stalled { " (stalled)" } else { "" })
+    }
 }
 
 /// A plan, with names in place of positions.

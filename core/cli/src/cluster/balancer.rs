@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::io::Write;
 use std::time::Duration;
 
-use chronik_core_balancer_plan::status::{NodeLoad, PartitionMove, Proposal, Request, Status};
+use chronik_core_balancer_plan::status::{MoveProgress, NodeLoad, PartitionMove, Proposal, Request, Status};
 use chronik_core_config::cli::ClusterArgs;
 use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::{Client, Deadline};
@@ -21,6 +21,7 @@ use kafka_protocol::messages::{
 use serde_json::json;
 
 use super::change::print_progress;
+use super::mover::{PROGRESS_HEADER, progress_cells};
 use super::view::View;
 use super::{Failure, Outcome, table};
 
@@ -74,7 +75,7 @@ impl<'a> Controller<'a> {
             }
             if !deadline.wait_for_next_poll() {
                 return Err(Failure::Refused(match self.address {
-                    None => "there is no active controller; start a majority of the nodes".into(),
+                    None => "there is no active controller; start a majority of the voters".into(),
                     Some(_) => {
                         "the active controller is unreachable, or runs a version without the balancer".into()
                     }
@@ -108,11 +109,18 @@ impl<'a> Controller<'a> {
     }
 }
 
-/// Adds a line to `cluster status` if the balancer is on, or would help.
+/// Returns the running reassignments, if the active controller reports them.
+pub(super) fn reassignments(view: &View, access: &ConnectionSettings) -> Vec<MoveProgress> {
+    Controller::of(view, access).try_send(None).ok().flatten().unwrap_or_default().reassignments
+}
+
+/// Adds the running reassignments to `cluster status`, and a line if the balancer is on, or would help.
 pub(super) fn with_summary(mut outcome: Outcome, view: &View, access: &ConnectionSettings) -> Outcome {
     if !view.is_denied
         && let Ok(Some(status)) = Controller::of(view, access).try_send(None)
     {
+        outcome.text.extend(reassignments_text(&status).map(|text| format!("\n{text}")));
+        outcome.json["reassignments"] = json!(status.reassignments);
         if status.enabled
             || status.plan.move_count + status.plan.problems.len() + status.progress.remaining > 0
         {
@@ -273,8 +281,31 @@ fn status_text(status: &Status) -> String {
         .collect();
     let moves = (!rows.is_empty()).then(|| table(&[&MOVE_HEADER[..], &["STATE"]].concat(), &rows));
     let details = if status.plan.number == 0 { remarks_text(&status.plan) } else { load_text(&status.plan) };
-    let parts = [Some(summary_line(status)), moves, (!details.is_empty()).then_some(details)];
+    let parts = [
+        Some(summary_line(status)),
+        reassignments_text(status),
+        moves,
+        (!details.is_empty()).then_some(details),
+    ];
     Vec::from_iter(parts.into_iter().flatten()).join("\n")
+}
+
+/// Number of reassignments in a table.
+const LISTED_REASSIGNMENTS_MAX: usize = 20;
+
+fn reassignments_text(status: &Status) -> Option<String> {
+    let row = |one: &MoveProgress| {
+        let cells =
+            [format!("{}-{}", one.topic, one.partition), format!("{:?}", one.from), format!("{:?}", one.to)];
+        [&cells[..], &progress_cells(one)].concat()
+    };
+    let rows = Vec::from_iter(status.reassignments.iter().take(LISTED_REASSIGNMENTS_MAX).map(row));
+    let mut text = table(&[&["MOVING", "FROM", "TO"][..], &PROGRESS_HEADER].concat(), &rows);
+    text.extend(
+        (status.reassignment_count > rows.len())
+            .then(|| format!("and {} more\n", status.reassignment_count - rows.len())),
+    );
+    (!rows.is_empty()).then_some(text)
 }
 
 const MOVE_HEADER: [&str; 5] = ["PARTITION", "FROM", "TO", "COPIES", "REASON"];

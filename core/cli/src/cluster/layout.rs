@@ -1,18 +1,20 @@
-//! The shards of each node and the partitions on them, from DescribeLogDirs with chronik's tagged fields.
+//! The disk and the shards of each node, and the partitions on them, from DescribeLogDirs with chronik's tagged fields.
 //!
 //! A node that is down, runs an older version or denies the request is left out.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::Client;
 use chronik_net_codec::{ApiKey, tags};
 use chronik_wal_format::layout::shard_of;
 use chronik_wal_format::types::RaftGroupId;
+use kafka_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
-use super::view::{Partition, View};
+use super::status::query_in_parallel;
+use super::view::{Node, Partition, View};
 
 /// The distribution of partitions over the shards of each node.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +24,37 @@ pub(super) struct ShardLayout {
     pub(super) groups: BTreeMap<String, BTreeMap<i32, u64>>,
     /// Size of the replicas by node and shard.
     bytes: BTreeMap<(i32, u16), u64>,
+    /// Size of each replica by Raft group and node.
+    pub(super) sizes: BTreeMap<(u64, i32), u64>,
+    pub(super) disks: BTreeMap<i32, Disk>,
+}
+
+/// A command may use the free space divided by this, however full a disk is. Other files may fill most of a large one.
+const ALLOWANCE_DIVISOR: u64 = 10;
+
+/// The disk of a node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Disk {
+    /// Its size, without the reserve if the node reports that.
+    pub(super) capacity_bytes: u64,
+    pub(super) used_bytes: u64,
+    /// The use up to which a command may fill it in any case.
+    pub(super) allowance_bytes: u64,
+}
+
+impl Disk {
+    pub(super) fn new(capacity_bytes: u64, used_bytes: u64) -> Self {
+        let allowance_bytes = used_bytes + capacity_bytes.saturating_sub(used_bytes) / ALLOWANCE_DIVISOR;
+        Self { capacity_bytes, used_bytes, allowance_bytes }
+    }
+
+    fn of(directory: &DescribeLogDirsResult) -> Option<Self> {
+        if let Some(mut field) = directory.unknown_tagged_fields.get(&tags::DISK_USE).cloned() {
+            return Some(Self::new(field.try_get_u64().ok()?, field.try_get_u64().ok()?));
+        }
+        let total_bytes = u64::try_from(directory.total_bytes).ok().filter(|bytes| *bytes > 0)?;
+        Some(Self::new(total_bytes, total_bytes.saturating_sub(directory.usable_bytes.try_into().ok()?)))
+    }
 }
 
 /// The partitions of one shard.
@@ -39,12 +72,11 @@ impl ShardLayout {
             .with_topics(None)
             .with_unknown_tagged_field(tags::SHARDS, Bytes::new());
         let mut layout = Self::default();
-        for (id, node) in view.nodes.iter().filter(|(_, node)| node.is_up) {
-            if let Ok(Some(response)) =
-                Client::send_to_node(&node.address, access, ApiKey::DescribeLogDirs, &request)
-            {
-                layout.add(*id, &response);
-            }
+        let query = |node: &Node| {
+            Client::send_to_node(&node.address, access, ApiKey::DescribeLogDirs, &request).ok().flatten()
+        };
+        for (id, response) in query_in_parallel(view, None, query) {
+            response.into_iter().for_each(|response| layout.add(id, &response));
         }
         layout
     }
@@ -55,6 +87,7 @@ impl ShardLayout {
                 continue;
             };
             self.shard_counts.insert(node, count);
+            self.disks.extend(Disk::of(directory).map(|disk| (node, disk)));
             for topic in &directory.topics {
                 let groups = self.groups.entry(topic.name.to_string()).or_default();
                 for row in &topic.partitions {
@@ -63,7 +96,9 @@ impl ShardLayout {
                     };
                     groups.insert(row.partition_index, group);
                     let bytes = self.bytes.entry((node, shard_of(RaftGroupId(group), count).0)).or_default();
-                    *bytes = bytes.saturating_add(u64::try_from(row.partition_size).unwrap_or(0));
+                    let size = u64::try_from(row.partition_size).unwrap_or(0);
+                    *bytes = bytes.saturating_add(size);
+                    self.sizes.insert((group, node), size);
                 }
             }
         }
@@ -76,6 +111,18 @@ impl ShardLayout {
 
     pub(super) fn group(&self, partition: &Partition) -> Option<u64> {
         self.groups.get(&partition.topic)?.get(&partition.index).copied()
+    }
+
+    /// Returns the nodes that are up and have not responded, unless none has.
+    pub(super) fn silent_nodes(&self, view: &View) -> impl Iterator<Item = i32> {
+        view.live_nodes()
+            .into_iter()
+            .filter(|id| !self.shard_counts.is_empty() && !self.shard_counts.contains_key(id))
+    }
+
+    /// The size of a node's replica; 0 if it is unknown.
+    pub(super) fn size(&self, partition: &Partition, node: i32) -> u64 {
+        self.group(partition).and_then(|group| self.sizes.get(&(group, node)).copied()).unwrap_or(0)
     }
 
     /// Returns the shard that hosts, or would host, a Raft group on a node.

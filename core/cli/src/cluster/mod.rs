@@ -1,6 +1,6 @@
 //! `chronik-server cluster …`: inspects and manages a running cluster as an ordinary Kafka client.
 //!
-//! Every command except `recover`, `recover-partitions` and `restore` sends standard Kafka requests to any reachable node
+//! Every command except `recover`, `recover-quorum`, `recover-partitions` and `restore` sends standard Kafka requests to any reachable node
 //! (`--bootstrap`), so Kafka's tools can do whatever these commands do. Runs on the main thread; no shard is
 //! involved.
 //!
@@ -11,7 +11,8 @@
 //! layout.rs   the shards of each node, and the partitions on them
 //! plan/       plans replica and leader moves (pure)
 //! status/     status and health, as a table or JSON (pure)
-//! change.rs   executes plans and waits: drain, add, remove, rebalance, move-leader
+//! change/     executes plans and waits: drain, add, remove, rebalance, move-leader
+//! mover.rs    the reassignments that a command has started
 //! recover_partitions.rs  revives partitions that have lost their majority
 //! waiting.rs  finds out why a node does not accept clients yet
 //! ```
@@ -22,6 +23,7 @@ mod balancer;
 pub(crate) mod change;
 pub(crate) mod checked_view;
 mod layout;
+mod mover;
 pub mod plan;
 #[doc(hidden)]
 pub mod recover_partitions;

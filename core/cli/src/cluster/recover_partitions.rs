@@ -224,7 +224,7 @@ fn send(client: &mut Client, request: &RecoveryRequest) -> Result<Vec<PartitionR
             }
             Some(error) if error.is_retriable() => format!(
                 "the active controller is busy, or there is none ({reason}); if `cluster status` shows that a majority of \
-                 all nodes is up, run the command again, and otherwise start them or see core/docs/gone-for-good.md"
+                 the voters is up, run the command again, and otherwise start them or see core/docs/gone-for-good.md"
             ),
             Some(_) => reason,
         }));

@@ -43,7 +43,7 @@ pub struct Node {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     /// Whether the member is a voter and is the only incarnation of its node in the quorum. If false, the
-    /// node is still catching up.
+    /// node is an observer, or is still catching up.
     pub is_voter: bool,
     /// Whether the active controller is in contact with the member. False for a member whose disk was lost,
     /// even if its node is up.
@@ -101,11 +101,14 @@ impl Partition {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// Whether a target replica is out of sync, or is still replacing a lost replica on the same node. The
-    /// lost replica may still count towards the quorum.
+    /// Whether a replica that stays is out of sync, fewer are in sync than the target has, or one is still replacing a lost
+    /// replica on the same node. The lost replica may still count towards the quorum. An ordinary move is none of these.
     #[must_use]
     pub fn is_under_replicated(&self) -> bool {
-        self.target().iter().any(|node| !self.in_sync.contains(node) || self.has_new_incarnation(*node))
+        let is_missing = |node: &i32| !self.in_sync.contains(node) && !self.adding.contains(node);
+        let target = self.target();
+        self.in_sync.len() < target.len()
+            || target.iter().any(|node| is_missing(node) || self.has_new_incarnation(*node))
     }
 }
 
@@ -245,16 +248,23 @@ impl View {
         for (state, is_voter) in members {
             let id = state.replica_id.0;
             let lag = (end - state.log_end_offset).max(0);
-            let has_fetched = state.last_fetch_timestamp >= 0;
+            // An observer that has acknowledged no entry is still joining.
+            let has_fetched = state.last_fetch_timestamp >= 0 && (is_voter || state.log_end_offset > 1);
             let member = Member { is_voter, is_heard: has_fetched, lag, raft: raft_address_of(id) };
             let node_member = &mut self.nodes.entry(id).or_default().member;
             *node_member = Some(match node_member.take() {
                 // The quorum contains two incarnations of this node. The node counts as a voter only after
                 // the incarnation whose disk was lost has been removed.
-                Some(other) => Member { is_voter: false, lag: lag.min(other.lag), ..member },
+                Some(other) => Member { is_voter: false, is_heard: false, lag: lag.min(other.lag), ..member },
                 None => member,
             });
         }
+    }
+
+    /// Whether a node is a voter of the metadata quorum, or an observer that follows it. Up to three nodes all become voters.
+    pub(super) fn has_joined_quorum(&self, node: i32) -> bool {
+        let member = self.nodes.get(&node).and_then(|node| node.member.as_ref());
+        member.is_some_and(|member| member.is_voter || member.is_heard && self.nodes.len() > 3)
     }
 
     /// Returns the nodes that are up.
@@ -305,7 +315,10 @@ impl View {
     /// Returns a partition by topic and index.
     #[must_use]
     pub fn partition(&self, topic: &str, index: i32) -> Option<&Partition> {
-        self.partitions.iter().find(|partition| partition.topic == topic && partition.index == index)
+        let sorted =
+            self.partitions.binary_search_by(|one| (one.topic.as_str(), one.index).cmp(&(topic, index)));
+        let unsorted = || self.partitions.iter().find(|one| one.topic == topic && one.index == index);
+        sorted.ok().map(|at| &self.partitions[at]).or_else(unsorted)
     }
 
     /// Returns the number of partitions that a node leads, and the number of its replicas, including those that are leaving.

@@ -39,7 +39,7 @@ pub const POLL_INTERVAL_MS: u64 = 200;
 /// Age after which a status reply is ignored, because the node's disk may have been replaced since.
 const STATUS_AGE_MAX_MS: u64 = 3_000;
 
-/// Maximum number of members learned from other nodes' replies. Larger than any cluster.
+/// Maximum number of members learned from other nodes' replies. The active controller comes first.
 const DISCOVERED_NODES_MAX: usize = 64;
 
 /// The bootstrap status that a node reports to other nodes.

@@ -33,6 +33,9 @@ pub const TERM_INCREASE: u64 = 1_000;
 /// That distance if no surviving replica has reported a term.
 pub const BLIND_TERM_INCREASE: u64 = 100_000;
 
+/// The number of indexes that `cluster recover-quorum` skips in the metadata log. No log has that many entries.
+pub const QUORUM_RECOVERY_INDEX_GAP: u64 = 1 << 40;
+
 /// The UUID version of the incarnation ids that version 0.1.0 registers. Later ones register version 8
 /// (`net/src/peer/start_id.rs`).
 const OLDER_INCARNATION_VERSION: usize = 4;
@@ -53,6 +56,8 @@ pub(crate) struct MembershipView {
     reversals: Arc<BTreeSet<PeerId>>,
     /// The nodes that this one has fenced because it is cut off from them, although other nodes reach them.
     pub(crate) reached_by_others: Arc<BTreeSet<NodeId>>,
+    /// The voters of the metadata quorum; empty if all nodes vote.
+    pub(crate) voters: Arc<BTreeSet<NodeId>>,
     /// The last known leaders that have said that they no longer lead.
     pub(crate) resigned_leaders: Arc<BTreeMap<RaftGroupId, Leader>>,
 }
@@ -84,6 +89,18 @@ pub fn is_replaced(replica: Replica, replicas: &[Replica]) -> bool {
 impl Snapshot {
     fn membership_marks(&self) -> &Arc<Marks> {
         &self.balancer.membership.marks
+    }
+
+    /// Returns the nodes that vote in the metadata quorum, as far as this node knows.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        let chosen = &self.balancer.membership.voters;
+        let all = chosen.is_empty().then(|| self.brokers.keys());
+        chosen.iter().chain(all.into_iter().flatten()).copied()
+    }
+
+    /// Returns whether the selected nodes are a majority of [`Self::voters`].
+    pub fn is_majority_of_voters(&self, is_selected: impl Fn(NodeId) -> bool) -> bool {
+        2 * self.voters().filter(|node| is_selected(*node)).count() > self.voters().count()
     }
 
     /// Returns whether a replica belongs to a data directory that is no longer registered.

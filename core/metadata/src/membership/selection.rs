@@ -98,7 +98,7 @@ pub(crate) fn select<'a>(evidence: &Evidence<'a>) -> Selection<'a> {
         (None, _, [node]) if !dead_nodes.is_empty() => Selection::Corrupt(*node),
         (None, _, [_, ..]) => Selection::Blocked(
             "every surviving copy is corrupt: put its files back, or leave only the node with the best copy running, and \
-             name the other replicas' nodes in --dead-nodes, with --topic. If that leaves no majority of all nodes, use \
+             name the other replicas' nodes in --dead-nodes, with --topic. If that leaves no majority of the voters, use \
              `cluster recover --unsafe`"
                 .to_owned(),
         ),

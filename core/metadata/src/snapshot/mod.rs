@@ -76,6 +76,17 @@ impl PartitionView {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
+    /// Whether an ISR lacks a replica that stays, or is smaller than the target. An ordinary move causes neither. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_under_replicated(&self, in_sync: &[NodeId]) -> bool {
+        let target = || self.replicas.iter().filter(|replica| !self.removing.contains(replica));
+        let is_new_node =
+            |one: &Replica| self.adding.contains(one) && self.removing.iter().all(|old| old.node != one.node);
+        in_sync.len() < target().count()
+            || target().any(|one| !is_new_node(one) && !in_sync.contains(&one.node))
+    }
+
     /// Returns the partition's replica on `node`, preferring one that stays over one that is being removed.
     #[must_use]
     pub fn replica_on(&self, node: NodeId) -> Option<Replica> {

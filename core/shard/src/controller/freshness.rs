@@ -1,5 +1,5 @@
 //! Checks metadata freshness: whether this node may have missed changes to ACLs or users. Shard 0 asks the
-//! members of the metadata quorum where their logs end. From the responses, it tells all shards
+//! voters of the metadata quorum where their logs end. From the responses, it tells all shards
 //! until when they may rely on the published metadata (`core/metadata/src/freshness.rs`).
 //!
 //! Shard 0 only, and only if authorization is enabled. Invariant: only published metadata is confirmed as
@@ -66,7 +66,11 @@ impl ControllerHost {
         if !self.freshness.is_fresh(now_ms) {
             check.allow_resend(now_ms);
         }
-        let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
+        let configuration = context.driver.configuration(RaftGroupId::METADATA);
+        let is_observer = |peer: PeerId| configuration.is_some_and(|one| one.learners.contains(&peer.0));
+        let members = self.state.metadata_replicas().replicas.iter();
+        let members =
+            Vec::from_iter(members.filter(|one| !is_observer(one.peer)).map(|one| one.node)).into_iter();
         for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
             // A node that runs an older chronik does not support this request.
             if !context.has_protocol_version_below(node, SECURITY_FROM) && check.mark_requested(node) {

@@ -308,9 +308,9 @@ impl ControllerHost {
         // An older version announces nothing after it has joined, unless it leads a partition.
         self.leaders.empty_nodes.retain(|_, asked_ms| *asked_ms + ANNOUNCE_ALL_EVERY_MS > now_ms);
         // After RemoveRaftVoter, a broker gets no more metadata. It must be given neither clients nor partitions.
-        let voters =
-            BTreeSet::from_iter(self.state.metadata_replicas().target().iter().map(|voter| voter.node));
-        let has_left_quorum = |node: NodeId| !voters.is_empty() && !voters.contains(&node);
+        let members =
+            BTreeSet::from_iter(self.state.metadata_replicas().target().iter().map(|member| member.node));
+        let has_left_quorum = |node: NodeId| !members.is_empty() && !members.contains(&node);
         let is_self_fenced = context.health.of(context.node).is_self_fenced
             || has_left_quorum(context.node) && self.state.brokers().contains_key(&context.node);
         self.builder.set_broker_reachable(context.node, !is_self_fenced);

@@ -16,6 +16,7 @@
 //! - `state.rs`: applying, publishing and truncating the metadata log
 //! - `producer_ids.rs`, `quorum.rs`, `elections.rs`
 //! - `periodic.rs`: background tasks
+//! - `quorum_members.rs`, `voter_choice.rs`: the members of Raft group 0, and which of them vote
 //! - `formation.rs`: forming or joining Raft group 0
 //! - `registration.rs`: registering this node as a broker
 //! - `replaced_directories.rs`: naming the nodes whose data directories are not the registered ones
@@ -40,6 +41,7 @@ mod periodic;
 mod producer_ids;
 mod proposals;
 pub mod quorum;
+mod quorum_members;
 pub mod registration;
 mod replaced_directories;
 mod requests;
@@ -48,6 +50,7 @@ mod response_cache;
 mod state;
 mod store;
 mod takeover;
+mod voter_choice;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -118,6 +121,7 @@ pub struct ControllerHost {
     /// The nodes whose empty directories were last refused, each with the partitions that need its registered one.
     waiting_directories: BTreeMap<NodeId, Vec<PartitionKey>>,
     replaced_directories: ReplacedDirectories,
+    absences: quorum_members::Absences,
     response_cache: ResponseCache,
     producer_ids: ProducerIds,
     producer_id_waiters: VecDeque<(Call, u64)>,
@@ -176,6 +180,7 @@ impl ControllerHost {
             held_deletions: Vec::new(),
             waiting_directories: BTreeMap::new(),
             replaced_directories: ReplacedDirectories::default(),
+            absences: BTreeMap::new(),
             response_cache: ResponseCache::default(),
             producer_ids: ProducerIds::default(),
             producer_id_waiters: VecDeque::new(),
@@ -239,7 +244,7 @@ impl ControllerHost {
         self.applied > index
     }
 
-    /// Returns whether `node` is not yet a voter in the metadata quorum, or the member that it replaces is
+    /// Returns whether `node` has yet to catch up with the metadata quorum, or the member that it replaces is
     /// still in the quorum.
     pub(crate) fn is_joining(&self, node: NodeId) -> bool {
         self.state.metadata_replicas().adding.iter().any(|member| member.node == node)

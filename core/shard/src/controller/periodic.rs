@@ -3,12 +3,8 @@
 
 use chronik_core_config::topic::is_compacting;
 use chronik_net_codec::peer_protocol::{GROUPS_FROM, TIERING_FROM, VERSION_MAX};
-use chronik_raft::leadership::Leadership;
-use chronik_raft::membership::{Members, Step, next_step};
-use chronik_wal::types::{PeerId, RaftGroupId};
 
 use super::proposals::PlanRequester;
-use super::state::propose_metadata_image;
 use super::{ControllerHost, ControllerReply};
 use crate::Timer;
 use crate::context::ShardContext;
@@ -44,6 +40,7 @@ impl ControllerHost {
         self.dispatch_all(context);
         self.reannounce_and_fence(context);
         self.change_metadata_members(context, is_image_in_progress);
+        self.publish_voters(context);
         self.increase_internal_topic_replication(context);
         self.enable_supported_features(context);
         self.expire_inspections(context);
@@ -111,59 +108,6 @@ impl ControllerHost {
         }
         if are_all_up && min_version >= TIERING_FROM && context.limits.tiering.is_some() {
             self.enable_tiering(context);
-        }
-    }
-
-    /// Moves the membership of the metadata quorum towards its target, one change at a time.
-    fn change_metadata_members(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
-        let group = RaftGroupId::METADATA;
-        let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
-        let assigned = self.state.metadata_replicas();
-        let is_complete = assigned.is_complete();
-        let target: Vec<PeerId> = assigned.target().iter().map(|member| member.peer).collect();
-        let (Some(configuration), Some(state)) =
-            (context.driver.configuration(group), context.driver.state(group))
-        else {
-            return;
-        };
-        if target.is_empty() {
-            return;
-        }
-        let members = Members {
-            own: state.peer,
-            replaced: &assigned.lost_peers(),
-            is_caught_up: |peer| context.driver.is_caught_up(group, peer),
-            may_add_learner: |_| true,
-        };
-        match next_step(configuration, &target, &members) {
-            Step::Wait => {}
-            Step::Reached if is_complete => {}
-            // A membership change is still in progress. It may have been proposed for an earlier target, and
-            // may move the membership away from the current one.
-            Step::Reached if context.driver.is_changing_members(group) => {}
-            Step::Reached => {
-                let Some(controller) = &mut self.controller else { return };
-                let assigned = self.state.metadata_replicas();
-                let plan = controller.plan_quorum_change_completion(assigned).map(|()| ControllerReply::Done);
-                self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);
-            }
-            Step::Change(change) => {
-                // A joining node starts with only the member list, which differs from the founding nodes'
-                // initial state. It must therefore receive the metadata as an image, never by replaying the
-                // log from its first entry.
-                if context.driver.log_start(group).unwrap_or_default().index.0 == 0 {
-                    if !is_image_in_progress {
-                        propose_metadata_image(context);
-                    }
-                    return;
-                }
-                match context.driver.change_member(group, change) {
-                    Ok(_) => tracing::info!(?change, "changing the members of the metadata quorum"),
-                    Err(error) => {
-                        tracing::debug!(%error, "the members of the metadata quorum cannot be changed now")
-                    }
-                }
-            }
         }
     }
 }

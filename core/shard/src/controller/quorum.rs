@@ -43,7 +43,7 @@ pub struct QuorumMember {
     pub node: NodeId,
     /// Its data directory.
     pub directory: Uuid,
-    /// Whether the member is a voter. Otherwise it is a learner that is catching up.
+    /// Whether the member is a voter. Otherwise it is an observer, or is catching up.
     pub is_voter: bool,
     /// The last entry that the member is known to have.
     pub matched: RaftIndex,

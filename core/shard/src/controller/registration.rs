@@ -111,13 +111,13 @@ impl ControllerHost {
         if now_ms < since_ms + NO_LEADER_WARN_MS || !self.try_acquire_join_log_permit(now_ms) {
             return;
         }
-        let is_unreachable = |node: &&NodeId| **node != context.node && !context.nodes_up.contains(*node);
+        let is_unreachable = |node: &NodeId| *node != context.node && !context.nodes_up.contains(node);
         let unreachable_nodes: Vec<String> =
-            self.state.brokers().keys().filter(is_unreachable).map(ToString::to_string).collect();
+            self.builder.current().voters().filter(is_unreachable).map(|node| node.to_string()).collect();
         let unreachable_nodes = unreachable_nodes.join(", ");
         tracing::warn!(
             cannot_be_reached = unreachable_nodes,
-            "the metadata quorum has no leader; clients are accepted once a majority of its nodes can reach \
+            "the metadata quorum has no leader; clients are accepted once a majority of its voters can reach \
              each other"
         );
         let mut conditions = Conditions::default();

@@ -181,10 +181,10 @@ impl ControllerHost {
     /// with its acknowledged records. A sole voter needs no commit index, because its whole log is committed.
     pub(crate) fn persist_metadata_commit(&mut self, context: &mut ShardContext, entries: &[LogEntry]) {
         let group = RaftGroupId::METADATA;
-        let voters =
-            context.driver.configuration(group).map_or(0, |configuration| configuration.voters.len());
+        let own_peer = context.driver.state(group).map(|state| state.peer);
+        let is_sole_voter = context.driver.is_quorum(group, |peer| Some(peer) == own_peer);
         let Some(last) = entries.last() else { return };
-        if voters > 1 {
+        if !is_sole_voter {
             context.wal.put_commit(group, last.index, last);
             self.commit_write = context.wal.filling_turn();
         }

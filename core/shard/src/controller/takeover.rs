@@ -27,8 +27,8 @@ use crate::context::ShardContext;
 #[derive(Debug)]
 pub(super) struct Probe {
     index: RaftIndex,
-    /// The voters that seemed to be up when it was proposed.
-    voters: Vec<(PeerId, NodeId)>,
+    /// The voters and observers that seemed to be up when it was proposed.
+    members: Vec<(PeerId, NodeId)>,
 }
 
 impl Probe {
@@ -37,7 +37,7 @@ impl Probe {
         let members = context.driver.progress(RaftGroupId::METADATA);
         let has_entry =
             |peer| members.iter().any(|member| member.peer == peer && member.matched >= self.index);
-        self.voters.iter().find(|(peer, _)| !has_entry(*peer)).map(|(_, node)| *node)
+        self.members.iter().find(|(peer, _)| !has_entry(*peer)).map(|(_, node)| *node)
     }
 }
 
@@ -45,12 +45,15 @@ impl ControllerHost {
     /// Proposes a probe for all nodes but the one that waits. If that fails, every node seems silent.
     pub(super) fn propose_probe(&self, context: &mut ShardContext, empty_node: NodeId) -> Probe {
         let (group, live_nodes) = (RaftGroupId::METADATA, self.live_nodes(context));
-        let members = context.driver.progress(group).into_iter().filter(|member| member.is_voter);
-        let voters =
-            members.filter_map(|member| Some((member.peer, context.reachable_node(group, member.peer)?)));
-        let voters = voters.filter(|(_, node)| *node != empty_node && live_nodes.contains(node)).collect();
+        let joining = &self.state.metadata_replicas().adding;
+        let mut members = context.driver.progress(group);
+        members.retain(|member| member.is_voter || joining.iter().all(|one| one.peer != member.peer));
+        let members = members
+            .into_iter()
+            .filter_map(|member| Some((member.peer, context.reachable_node(group, member.peer)?)));
+        let members = members.filter(|(_, node)| *node != empty_node && live_nodes.contains(node)).collect();
         let proposed = context.driver.propose(group, Proposal { kind: EntryKind::Empty, data: Bytes::new() });
-        Probe { index: proposed.map_or(RaftIndex(u64::MAX), |(index, _)| index), voters }
+        Probe { index: proposed.map_or(RaftIndex(u64::MAX), |(index, _)| index), members }
     }
 
     /// Returns whether a registration would replace a data directory.

@@ -125,6 +125,13 @@ fn has_no_files(partition: &Partition) -> bool {
 }
 
 impl Shard {
+    /// Returns the disk space that the node keeps free. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disk_reserve_bytes(&self) -> u64 {
+        self.context.limits.disk_reserve_bytes
+    }
+
     /// Keeps the WAL from adding a full-size segment before the first measurement, if the disk is near its reserve. All
     /// shards would do so at once. Call this before the first step. Internal.
     #[doc(hidden)]

@@ -256,10 +256,12 @@ impl HealthMonitor {
         self.local_status.connected = serving.collect();
     }
 
-    /// Returns whether the other nodes whose status satisfies `predicate` are a majority of the cluster.
-    fn is_majority(&self, predicate: impl Fn(&NodeStatus) -> bool) -> bool {
-        2 * self.peers.values().filter(|peer| peer.status.as_ref().is_some_and(&predicate)).count()
-            > self.peers.len() + 1
+    /// Returns whether the other nodes whose status satisfies `predicate` are a majority of the cluster, or of its voters.
+    fn is_majority(&self, context: &ShardContext, predicate: impl Fn(&NodeStatus) -> bool) -> bool {
+        let agrees =
+            |node| self.peers.get(&node).and_then(|peer| peer.status.as_ref()).is_some_and(&predicate);
+        2 * self.peers.keys().filter(|node| agrees(**node)).count() > self.peers.len() + 1
+            || context.snapshot.is_majority_of_voters(agrees)
     }
 
     fn find_impairment(&mut self, context: &ShardContext) -> Option<Impairment> {
@@ -271,7 +273,7 @@ impl HealthMonitor {
         let latency_ms = latency_ms.max((backlog_ms >= timing.election_timeout_ms).then_some(backlog_ms));
         if let Some(latency_ms) = latency_ms {
             let is_slow = latency_ms >= SLOW_WRITE_MS
-                && self.is_majority(|peer| peer.latency_ms <= latency_ms / SLOW_FACTOR);
+                && self.is_majority(context, |peer| peer.latency_ms <= latency_ms / SLOW_FACTOR);
             // One fast write does not end the condition.
             self.disk_slow_ms = if is_slow {
                 (self.disk_slow_ms + CHECK_MS).min(2 * SLOW_DURATION_MIN_MS)
@@ -332,7 +334,7 @@ impl HealthMonitor {
             has_overdue_io: self.shards.values().any(|shard| shard.disk.pending_ms > 0),
             is_recovering,
             is_self_fenced: (is_isolated || impairment == Some(Impairment::DiskStalled))
-                && self.is_majority(|peer| !peer.health.has_overdue_io),
+                && self.is_majority(context, |peer| !peer.health.has_overdue_io),
             is_starting: before.is_starting,
             lacks_store: match context.limits.tiering {
                 Some(_) => {

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
-use chronik_core_metadata::membership::is_replaced;
+use chronik_core_metadata::membership::{QUORUM_RECOVERY_INDEX_GAP, is_replaced};
 use chronik_raft::driver::{MemoryCapacity, Outgoing, entry_bytes};
 use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::error::StepError;
@@ -66,6 +66,7 @@ impl Replication {
         }
         context.on_follower_response(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
+        let snapshot_index = message.has_snapshot().then(|| message.get_snapshot().get_metadata().index);
         let corrupt = context.corrupt.get_mut(&group).map(|corrupt| &mut corrupt.leader_contact);
         if let Some(leader) = corrupt.or_else(|| context.lost_files.get_mut(&group)?.leader_contact.as_mut())
         {
@@ -96,6 +97,11 @@ impl Replication {
         self.on_throttled_response(context, group, peer);
         if let (Err(StepError::PastEnd), Some(commit)) = (step_result, commit) {
             report_outdated_data_dir(context, from, group, commit);
+        }
+        if let (Err(StepError::Snapshot), Some(index), RaftGroupId::METADATA) =
+            (step_result, snapshot_index, group)
+        {
+            reject_older_metadata(context, from, index);
         }
         if let Err(error) = step_result {
             tracing::debug!(group = group.0, node = from.0, %error, "a message of a peer is dropped");
@@ -176,7 +182,11 @@ impl Replication {
         self.update_node_uptime(context, node, false);
         for (group, peer) in context.replicas_on(node) {
             let Some(partition) = context.partitions.get(&group) else { continue };
-            let others = partition.members.iter().filter(|member| member.node != node);
+            let configuration =
+                context.driver.configuration(group).filter(|_| group == RaftGroupId::METADATA);
+            let is_observer = |peer: PeerId| configuration.is_some_and(|one| one.learners.contains(&peer.0));
+            let others =
+                partition.members.iter().filter(|member| member.node != node && !is_observer(member.peer));
             let rank = others.take_while(|member| member.node != context.node).count();
             context.driver.on_peer_disconnected(group, peer, rank, is_connection_refused);
             match is_connection_refused {
@@ -300,7 +310,8 @@ fn try_register_sender(context: &mut ShardContext, group: RaftGroupId, peer: Pee
     if view.is_some_and(|view| is_lost || peer < context.snapshot.oldest_peer(key, view)) {
         return false;
     }
-    if partition.members.len() >= MEMBERS_MAX {
+    let broker_count = if group == RaftGroupId::METADATA { context.snapshot.brokers.len() } else { 0 };
+    if partition.members.len() >= MEMBERS_MAX + broker_count {
         // The metadata Raft group belongs to no topic, so it has no partition view. Its member list is reset
         // when its replica assignment next changes.
         let Some(view) = view.filter(|view| (1..MEMBERS_MAX).contains(&view.replicas.len())) else {
@@ -317,6 +328,19 @@ fn try_register_sender(context: &mut ShardContext, group: RaftGroupId, peer: Pee
 /// (core/docs/safety.md, rule 8).
 pub(crate) fn replaced_replicas(assigned: &[Replica]) -> Vec<PeerId> {
     assigned.iter().filter(|one| is_replaced(**one, assigned)).map(|replica| replica.peer).collect()
+}
+
+/// Marks the data directory as outdated if the metadata quorum was recovered without changes that this node has applied. Their ids are reused, and
+/// the replicas that they created would be deleted (core/docs/safety.md, rule 41).
+#[cold]
+fn reject_older_metadata(context: &mut ShardContext, leader: NodeId, snapshot_index: u64) {
+    let commit = context.driver.commit(RaftGroupId::METADATA).unwrap_or_default();
+    if snapshot_index / QUORUM_RECOVERY_INDEX_GAP > commit.0 / QUORUM_RECOVERY_INDEX_GAP {
+        context.outputs.outdated.get_or_insert(format!(
+            "this node has metadata changes that node {leader} has given up with `cluster recover-quorum`: keep this data \
+             directory, which may have the only records of a topic, and start the node on an empty one"
+        ));
+    }
 }
 
 /// Returns the memory used by the entries of an append, in bytes.

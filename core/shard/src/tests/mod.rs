@@ -49,6 +49,7 @@ mod transfer_proposals;
 mod txn_verification;
 mod upgrade;
 mod validation;
+mod voters;
 mod watermarks;
 mod write_behind;
 

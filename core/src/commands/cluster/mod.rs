@@ -1,7 +1,9 @@
 //! `chronik-server cluster …`: joins the commands of `chronik-core-cli`, which are Kafka clients, with
-//! [`recover`], which works on the files of a stopped node, and with `restore`.
+//! [`recover`] and `recover_quorum`, which work on the files of a stopped node, and with `restore`.
 
 pub mod recover;
+#[doc(hidden)]
+pub mod recover_quorum;
 
 use std::process::ExitCode;
 

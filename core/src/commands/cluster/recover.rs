@@ -104,6 +104,7 @@ fn warning(summary: &RecoverySummary, lagging: &[String]) -> String {
         others.join(", "),
         summary.kept
     );
+    text.push_str("- If other nodes still have their disks, `cluster recover-quorum` keeps them and their partitions.\n");
     text.push_str(
         "- A stopped node cannot tell whether its replicas are BEHIND. Run this command on each remaining node without \
          confirming, and compare the lists above: the newest copy of a log has the highest leader epoch, and then ends \
@@ -143,7 +144,11 @@ fn confirmation_phrase(summary: &RecoverySummary) -> String {
 }
 
 fn prompt_for_confirmation(summary: &RecoverySummary, input: &mut dyn BufRead) -> Result<bool, Failure> {
-    let expected_phrase = confirmation_phrase(summary);
+    confirm(&confirmation_phrase(summary), input)
+}
+
+/// Asks the user to type a phrase, and returns whether they have.
+pub(super) fn confirm(expected_phrase: &str, input: &mut dyn BufRead) -> Result<bool, Failure> {
     let mut err = io::stderr();
     write!(err, "Type '{expected_phrase}' to confirm: ")?;
     err.flush()?;

@@ -93,6 +93,9 @@ pub async fn describe(
         .with_topics(topics)
         .with_total_bytes(total)
         .with_usable_bytes(usable);
+    if wants_shards {
+        result.unknown_tagged_fields.extend(disk_use(&context).map(|field| (tags::DISK_USE, field)));
+    }
     if request.unknown_tagged_fields.contains_key(&tags::STORE) {
         super::store_report::add_store_fields(&context, &snapshot, &mut result).await;
     }
@@ -111,6 +114,14 @@ pub async fn describe(
         super::balancer::add_status(&context, access, field, &mut response);
     }
     Response::DescribeLogDirs(response)
+}
+
+/// Returns the field [`tags::DISK_USE`]. The capacity excludes the blocks that the file system reserves.
+fn disk_use(context: &HandlerContext) -> Option<bytes::Bytes> {
+    let space = FileSystemSpace::read(&context.data_dir).filter(|space| space.total_bytes > 0)?;
+    let reserve_bytes = context.own_shard.upgrade()?.borrow().disk_reserve_bytes();
+    let capacity_bytes = space.used_bytes.saturating_add(space.free_bytes).saturating_sub(reserve_bytes);
+    Some([capacity_bytes, space.used_bytes].map(u64::to_be_bytes).concat().into())
 }
 
 /// Returns the absolute path of the node's log directory, which is the name that Kafka clients expect.

@@ -72,7 +72,9 @@ impl Admission {
             responses.filter(|response| wanted.contains(response)).count()
         };
         let refusal_count = count(&[Refused, Outdated, Removed]);
-        let is_refused = response != Accepted && 2 * refusal_count > snapshot.brokers.len();
+        let has_refused = |node| self.responses.get(&node).is_some_and(|response| *response != Accepted);
+        let is_refused = response != Accepted
+            && (2 * refusal_count > snapshot.brokers.len() || snapshot.is_majority_of_voters(has_refused));
         if !self.has_registered && is_refused && count(&[Outdated]) > 0 {
             return Some(Exclusion::ExitOutdated);
         }

@@ -361,12 +361,17 @@ impl Peers {
         let Some(network) = &self.network else { return true };
         let (snapshot, connected) = (self.router.snapshot(), self.connected.borrow());
         // A node on an empty directory knows of no start, and accepts every copy.
-        let accepting = snapshot.brokers.iter().filter(|(node, broker)| {
-            connected.get(node).is_some_and(|peer| peer.directory == broker.directory)
-        });
+        let has_accepted = |node: NodeId| {
+            let directory = snapshot.brokers.get(&node).map(|broker| broker.directory);
+            node == network.node || connected.get(&node).is_some_and(|peer| Some(peer.directory) == directory)
+        };
+        let accepting_count = || snapshot.brokers.keys().filter(|node| has_accepted(**node)).count();
         // Metadata that is still being rebuilt may not list this node yet.
         snapshot.brokers.get(&network.node).is_some_and(|own| {
-            own.incarnation == network.incarnation || 2 * (accepting.count() + 1) > snapshot.brokers.len()
+            // Only the voters must know of a registered start, but an older copy may not know the present ones.
+            own.incarnation == network.incarnation
+                || 2 * accepting_count() > snapshot.brokers.len()
+                    && snapshot.is_majority_of_voters(has_accepted)
         })
     }
 

@@ -1,6 +1,6 @@
 //! The load balancer's state, its plan, and its running and recent moves. This page changes nothing.
 
-use chronik_core_balancer_plan::status::{PartitionMove, Status};
+use chronik_core_balancer_plan::status::{MoveProgress, PartitionMove, Status};
 use chronik_net_codec::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use chronik_net_codec::{ApiKey, tags};
 use maud::{Markup, html};
@@ -28,9 +28,14 @@ fn status(page_request: &mut PageRequest<'_>, nodes: &Nodes) -> Result<Status, P
 /// Returns a line for the cluster page if the balancer has something to do.
 pub(super) fn banner(page_request: &mut PageRequest<'_>, nodes: &Nodes) -> Markup {
     let status = status(page_request, nodes).unwrap_or_default();
-    html! { @if status.plan.move_count + status.progress.remaining > 0 {
-        p.banner.plain { "The " a href="/balancer" { u { "balancer" } } " is " (status.summary()) "." }
-    } }
+    html! {
+        @if status.plan.move_count + status.progress.remaining > 0 {
+            p.banner.plain { "The " a href="/balancer" { u { "balancer" } } " is " (status.summary()) "." }
+        }
+        @if status.reassignment_count > 0 {
+            p.banner.plain { a href="/balancer" { u { (count_with_noun(status.reassignment_count, "reassignment")) } } " in progress." }
+        }
+    }
 }
 
 pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError> {
@@ -57,6 +62,12 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
         }
         @for problem in &plan.problems { p.banner.warn { "Problem: " (problem) "." } }
         @for note in plan.notes.iter().chain(status.paused.iter().filter(|_| !status.enabled)) { p.banner.plain { "Note: " (note) "." } }
+        @if !status.reassignments.is_empty() {
+            h2 { (count_with_noun(status.reassignment_count, "running reassignment")) }
+            (table("Reassignments", &["Topic", "#Partition", "From", "To", "#Copied", "#Rate", "#Age", "Waits for"], &html! {
+                @for one in &status.reassignments { (progress_row(one)) }
+            }))
+        }
         @if !plan.nodes.is_empty() {
             h2 { "Load" @if plan.move_count > 0 { " before and after " (count_with_noun(plan.move_count, "move")) } }
             (table("Load", &["Node", "#Load per shard", "#Busiest shard", "#Disk"], &loads))
@@ -67,6 +78,19 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, PageError
         }
     } };
     Ok(Page::with_title("Balancer", body))
+}
+
+fn progress_row(one: &MoveProgress) -> Markup {
+    html! { tr {
+        td.name { a href=(topic_link(&one.topic, "")) { (one.topic) } }
+        td.num { (one.partition) }
+        td { (list(&one.from)) }
+        td { (list(&one.to)) }
+        td.num { (size(one.copied_bytes)) " of " (size(one.bytes)) }
+        td.num { (byte_rate(one.bytes_per_second as f64)) }
+        td.num { (one.age_ms / 1_000) " s" }
+        td { (one.state()) }
+    } }
 }
 
 fn row(one: &PartitionMove, state: &str) -> Markup {

@@ -94,15 +94,27 @@ impl World {
         assigned.sort_unstable();
         let mismatched_node = self.nodes.iter().find(|node| {
             self.driver_hosting(node.number, RaftGroupId::METADATA)
-                .is_none_or(|driver| !has_exact_voters(driver, RaftGroupId::METADATA, &assigned))
+                .is_none_or(|driver| !has_settled_quorum(driver, &assigned))
         })?;
         Some(format!("the Raft configuration on node {} differs from {assigned:?}", mismatched_node.number))
     }
 }
 
+/// Whether the metadata quorum has exactly the members `assigned`, of which all, three or five vote.
+pub(crate) fn has_settled_quorum(driver: &Driver, assigned: &[u64]) -> bool {
+    driver.configuration(RaftGroupId::METADATA).is_some_and(|configuration| {
+        let mut members = [configuration.get_voters(), configuration.get_learners()].concat();
+        members.sort_unstable();
+        let counts = if assigned.len() < 3 { [assigned.len(); 2] } else { [3, 5] };
+        members == assigned
+            && configuration.voters_outgoing.is_empty()
+            && counts.contains(&configuration.voters.len())
+    })
+}
+
 /// Whether the configuration that `driver` has applied has exactly the voters `assigned`, and no replica is
 /// being added or removed.
-pub(crate) fn has_exact_voters(driver: &Driver, group: RaftGroupId, assigned: &[u64]) -> bool {
+fn has_exact_voters(driver: &Driver, group: RaftGroupId, assigned: &[u64]) -> bool {
     driver.configuration(group).is_some_and(|configuration| {
         let mut voters = configuration.get_voters().to_vec();
         voters.sort_unstable();

@@ -4,12 +4,14 @@
 //! balancer's requests are delayed, it is restarted, and an operator turns it on and off.
 //!
 //! Checks (core/docs/safety.md, rule 39): a move starts from the replicas that it was planned for, keeps their number,
-//! never starts while the balancer is off, and stays within the limit of its new node.
+//! never starts while the balancer is off, and stays within the limit of its new node. While no reassignment
+//! progresses, a health condition says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chronik_core_balancer::{Balancer, NodeReport};
+use chronik_core_health::Kind;
 use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::requests::ControllerRequest;
 use chronik_core_metadata::snapshot::{PartitionView, Snapshot};
@@ -27,6 +29,8 @@ use crate::world::World;
 
 const CONNECTION: u64 = 22;
 const TIMEOUT_MS: u32 = 3_000;
+/// Number of windows without any progress after which health must report it.
+const STALL_REPORTED_WINDOWS: u64 = 3;
 const DISK_BYTES: u64 = 10_000_000;
 
 /// A request for a shard's report, by the balancer of a node.
@@ -45,6 +49,10 @@ struct Host {
     /// The end of the round, or of the delay of `requests`.
     waits_until_ms: u64,
     requests: Vec<Request>,
+    /// The state of all reassignments, and the time since which it has not changed.
+    unchanged: (Vec<u64>, u64),
+    /// Why a check has failed.
+    failure: Option<String>,
 }
 
 #[derive(Default)]
@@ -58,6 +66,7 @@ pub(crate) struct Balancers {
 
 impl World {
     pub(crate) fn balancer_step(&mut self) -> Result<(), String> {
+        let survival_chance = if self.plan.has_lasting_losses { 0.9995 } else { 0.99 };
         for node in 0..self.nodes.len() {
             let mut host = self.balancers.hosts.remove(&node).unwrap_or_default();
             let Some(snapshot) = self.nodes[node].snapshot.clone().filter(|_| self.nodes[node].is_up())
@@ -65,11 +74,12 @@ impl World {
                 continue;
             };
             self.check_balancer_moves(&snapshot)?;
-            if snapshot.controller == Some(snapshot.node) && self.rng.random_bool(0.99) {
+            if snapshot.controller == Some(snapshot.node) && self.rng.random_bool(survival_chance) {
                 if !self.nodes[node].is_paused {
                     self.run_balancer(node, &mut host, &snapshot);
                     self.maybe_switch_balancer(node, snapshot.balancer.config.is_enabled);
                 }
+                host.failure.take().map_or(Ok(()), Err)?;
                 self.balancers.hosts.insert(node, host);
             }
         }
@@ -158,6 +168,8 @@ impl World {
                 Option::from_iter(shards).map(|shards| NodeReport::encode("simulated", now_ms, disk, shards));
             (node, parts.and_then(|parts| NodeReport::decode(&parts.concat())).ok_or_else(String::new))
         };
+        let reporting = host.round.iter().filter(|(_, shards)| shards.iter().all(Option::is_some));
+        let reporting = Vec::from_iter(reporting.map(|(node, _)| node.0 as u64));
         host.balancer.record(
             snapshot,
             std::mem::take(&mut host.round).into_iter().map(report).collect(),
@@ -165,8 +177,40 @@ impl World {
         );
         host.balancer.plan(snapshot, now_ms);
         host.requests = host.balancer.advance(snapshot, now_ms, 0);
+        host.failure = self.check_stall_is_reported(host, snapshot, reporting).err();
         host.waits_until_ms =
             now_ms + if host.requests.is_empty() { 0 } else { self.rng.random_range(0..300) };
+    }
+
+    /// `state` starts with the nodes that have reported, because the others' replicas seem to be empty.
+    fn check_stall_is_reported(
+        &mut self,
+        host: &mut Host,
+        snapshot: &Snapshot,
+        mut state: Vec<u64>,
+    ) -> Result<(), String> {
+        let (now_ms, window_ms) = (self.now_us() / 1_000, snapshot.balancer.config.window_ms);
+        let views = snapshot.topics.values().flat_map(|topic| &topic.partitions);
+        let moving = Vec::from_iter(views.filter(|view| view.is_reassigning()));
+        for view in &moving {
+            state.extend([view.group.0, view.in_sync.len() as u64]);
+            state.extend(view.target().iter().map(|replica| replica.peer.0));
+            for replica in view.adding.iter() {
+                let driver = self.driver_hosting(node_number(replica.node), view.group);
+                state.push(driver.and_then(|driver| driver.commit(view.group)).unwrap_or_default().0);
+            }
+        }
+        if host.unchanged.0 != state {
+            host.unchanged = (state, now_ms);
+        }
+        if moving.is_empty() || now_ms < host.unchanged.1 + STALL_REPORTED_WINDOWS * window_ms {
+            return Ok(());
+        }
+        self.count("stalls checked");
+        match host.balancer.conditions(snapshot).iter().any(|condition| condition.is(Kind::MoveStalled)) {
+            true => Ok(()),
+            false => Err(format!("no reassignment progresses, and no condition says so: {moving:?}")),
+        }
     }
 
     pub(crate) fn on_balancer_response(&mut self, request: Option<ReportRequest>, reply: Reply) {

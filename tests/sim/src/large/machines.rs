@@ -15,7 +15,7 @@ use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::{Rng, RngCore};
 
 use super::{RACKS, Stage, Theme, partitions};
-use crate::checks::members::has_exact_voters;
+use crate::checks::members::has_settled_quorum;
 use crate::setup::{DATA_DIR, node_id, node_number};
 use crate::world::{World, WorldEvent};
 
@@ -154,10 +154,29 @@ impl World {
         voters > 2 * at_risk && (leaving == 0 || voters >= MEMBERS_MIN)
     }
 
+    /// Returns whether the voters keep their majority without one more node, in each configuration that a node has.
+    fn voters_can_spare(&self, spared: usize) -> bool {
+        let is_safe = |node: &usize| {
+            *node != spared
+                && self.large.machines[*node].role == Role::Member
+                && !self.large.affected.contains(node)
+        };
+        let driver = |node| Some(self.shard_on(node, RaftGroupId::METADATA)?.driver());
+        let drivers = Vec::from_iter((0..self.plan.nodes).filter(is_safe).filter_map(driver));
+        let safe_peers =
+            Vec::from_iter(drivers.iter().filter_map(|one| Some(one.state(RaftGroupId::METADATA)?.peer)));
+        drivers
+            .iter()
+            .all(|driver| driver.is_quorum(RaftGroupId::METADATA, |peer| safe_peers.contains(&peer)))
+            && !drivers.iter().any(|driver| driver.is_changing_members(RaftGroupId::METADATA))
+            && !drivers.is_empty()
+    }
+
     pub(super) fn may_remove(&self, node: usize) -> bool {
         self.large.machines[node].role == Role::Member
             && !self.large.affected.contains(&node)
             && self.keeps_majority(1, 0)
+            && self.voters_can_spare(node)
     }
 
     pub(super) fn retire(&mut self, node: usize) {
@@ -192,7 +211,11 @@ impl World {
         for node in nodes {
             let is_voter =
                 self.large.machines[node].role == Role::Member && self.large.voters.contains(&node);
-            if !is_voter || !self.keeps_majority(0, 1) || !self.large.affected.insert(node) {
+            if !is_voter
+                || !self.keeps_majority(0, 1)
+                || !self.voters_can_spare(node)
+                || !self.large.affected.insert(node)
+            {
                 continue;
             }
             let (pause_chance, return_chance) =
@@ -302,7 +325,7 @@ impl World {
             .collect();
         peers.sort_unstable();
         let is_settled =
-            drivers().all(|driver| driver.is_some_and(|driver| has_exact_voters(driver, group, &peers)));
+            drivers().all(|driver| driver.is_some_and(|driver| has_settled_quorum(driver, &peers)));
         (!is_settled)
             .then(|| format!("the metadata quorum is not {peers:?}: {}", self.describe_replicas(group)))
     }

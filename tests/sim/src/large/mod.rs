@@ -14,6 +14,7 @@
 
 mod clients;
 mod early_returns;
+mod lasting_losses;
 mod ledger;
 mod machines;
 mod operator;
@@ -35,7 +36,7 @@ use self::machines::Machine;
 use crate::setup::{RunPlan, node_number};
 use crate::world::{Phase, World, WorldEvent};
 
-/// The rack of each node.
+/// The rack of each node. Further nodes repeat them.
 pub(crate) const RACKS: [&str; 9] = ["a", "a", "b", "a", "c", "b", "a", "b", "c"];
 
 /// The shard counts from which each node gets one.
@@ -97,6 +98,7 @@ pub(crate) struct LargeRun {
     frozen: Option<(usize, u64)>,
     /// A partition that is corrupt in this round, and one of the nodes on which it is.
     corrupt: Option<(RaftGroupId, usize)>,
+    loss: Option<lasting_losses::Loss>,
     ledgers: BTreeMap<RaftGroupId, Ledger>,
     calls: BTreeMap<u64, Call>,
     /// Since when the cluster has reported that it is healthy.
@@ -119,6 +121,7 @@ impl LargeRun {
             affected: BTreeSet::new(),
             frozen: None,
             corrupt: None,
+            loss: None,
             ledgers: BTreeMap::new(),
             calls: BTreeMap::new(),
             healthy_since_us: None,
@@ -158,6 +161,18 @@ impl RunPlan {
         // The metadata quorum must keep its majority without four nodes.
         let plan =
             Self { nodes: RACKS.len(), joining_nodes: 0, has_early_returns: true, ..Self::large(seed) };
+        Self { network_partitions: false, has_congestion: false, ..plan }
+    }
+
+    /// Returns a plan of the large mode in which four active controllers die, one after another, and moves get stuck.
+    #[must_use]
+    pub fn lasting_losses(seed: u64) -> Self {
+        let plan = Self {
+            nodes: 7 + (seed % 3) as usize,
+            joining_nodes: 0,
+            has_lasting_losses: true,
+            ..Self::large(seed)
+        };
         Self { network_partitions: false, has_congestion: false, ..plan }
     }
 
@@ -218,6 +233,8 @@ impl World {
                     self.move_and_cancel(&snapshot);
                 } else if self.plan.has_reversed_moves {
                     self.move_or_reverse(&snapshot)?;
+                } else if self.plan.has_lasting_losses {
+                    self.lose_controllers(&snapshot)?;
                 } else if self.plan.has_early_returns {
                     self.give_up_majority(&snapshot);
                 } else if self.rng.random_bool(0.1) {
@@ -235,7 +252,9 @@ impl World {
             },
             Stage::Settle => {}
             Stage::Verify(checks) if !checks.is_empty() => self.continue_checks(&snapshot),
-            Stage::Verify(_) if self.large.rounds == ROUNDS => self.phase = Phase::Done,
+            Stage::Verify(_) if self.large.rounds == ROUNDS || self.large.loss.is_some() => {
+                self.phase = Phase::Done
+            }
             Stage::Verify(_) => self.begin_round(&snapshot)?,
         }
         Ok(())
@@ -252,7 +271,9 @@ impl World {
         let lost = LostDisks { is_unclean: self.rng.random() };
         let themes = match self.plan.has_returning_nodes {
             true => [lost; 4],
-            false if self.plan.has_early_returns => [LostDisks { is_unclean: false }; 4],
+            false if self.plan.has_early_returns || self.plan.has_lasting_losses => {
+                [LostDisks { is_unclean: false }; 4]
+            }
             false => [LateDisks, lost, LostSegments, FlippedBit],
         };
         let theme =
@@ -262,8 +283,10 @@ impl World {
         self.large.affected.clear();
         self.large.machines.iter_mut().for_each(|machine| machine.has_returned = false);
         self.large.rounds += 1;
-        let is_scripted =
-            self.plan.has_late_cancels || self.plan.has_early_returns || self.plan.has_reversed_moves;
+        let is_scripted = self.plan.has_late_cancels
+            || self.plan.has_early_returns
+            || self.plan.has_reversed_moves
+            || self.plan.has_lasting_losses;
         self.active_faults.allow_crashes(if is_scripted { 0 } else { 3 });
         let until_us = self.now_us() + self.rng.random_range(1_500_000..6_000_000);
         self.enter(Stage::Work(until_us));

@@ -195,7 +195,7 @@ impl World {
         nodes
     }
 
-    fn reassign(&mut self, topic: &TopicView, index: i32, nodes: Option<Vec<NodeId>>) {
+    pub(super) fn reassign(&mut self, topic: &TopicView, index: i32, nodes: Option<Vec<NodeId>>) {
         tracing::info!(topic = &*topic.name, index, ?nodes, "the operator reassigns a partition");
         let replicas = nodes.map(|nodes| nodes.into_iter().map(|node| node.0.into()).collect());
         let partition = ReassignablePartition::default().with_partition_index(index).with_replicas(replicas);

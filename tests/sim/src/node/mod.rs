@@ -233,7 +233,7 @@ impl Node {
             has_scheduler: plan.has_scheduler,
             scheduler: None,
             summaries_compared: 0,
-            rack: plan.is_large.then(|| super::large::RACKS[number]),
+            rack: plan.is_large.then(|| super::large::RACKS[number % super::large::RACKS.len()]),
             has_idle_consumer: plan.has_idle_consumers,
             has_handovers: plan.has_handovers,
             handovers: 0,

@@ -9,6 +9,7 @@ mod false_health;
 mod full_targets;
 mod given_up;
 mod late_mounts;
+mod life_cycle;
 mod recovered_transactions;
 mod recoveries;
 mod repairs;

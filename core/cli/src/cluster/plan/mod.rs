@@ -1,17 +1,18 @@
-//! Plans replica and leader moves from a [`View`]. Pure.
+//! Plans replica and leader moves from a [`View`], with the balancer's planner. Pure.
 //!
 //! A plan is a list of new replica lists, each with the preferred leader first. Partitions not in the plan
-//! are unchanged. A new replica goes to the rack with the fewest of the partition's replicas, and there to the broker with the
-//! fewest replicas.
+//! are unchanged. The exported functions know neither sizes nor shards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-pub(super) use self::racks::exposed_to_a_rack;
+use chronik_core_balancer_plan::Mobility;
+use chronik_core_balancer_plan::commands::{self, Obstacle};
+
+use self::model::Model;
 use super::layout::ShardLayout;
 use super::view::{Partition, View};
 
-mod racks;
-mod shards;
+mod model;
 
 /// The new replicas of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,226 +40,54 @@ pub struct Drain {
     pub stuck: Vec<String>,
 }
 
-/// The number of replicas and preferred leaders per node, kept up to date while planning.
-struct NodeLoad {
-    replicas: BTreeMap<i32, usize>,
-    leaders: BTreeMap<i32, usize>,
-    racks: BTreeMap<i32, Option<String>>,
-}
-
-impl NodeLoad {
-    /// Computes the load of `nodes` from the target replicas.
-    fn from_view(view: &View, nodes: &BTreeSet<i32>) -> Self {
-        let zero_counts: BTreeMap<i32, usize> = nodes.iter().map(|node| (*node, 0)).collect();
-        let rack = |node: &i32| view.nodes.get(node).and_then(|node| node.rack.clone());
-        let racks = view.nodes.keys().map(|node| (*node, rack(node))).collect();
-        let mut load = Self { replicas: zero_counts.clone(), leaders: zero_counts, racks };
-        for partition in &view.partitions {
-            load.adjust_counts(&partition.target(), 1);
-        }
-        load
-    }
-
-    fn adjust_counts(&mut self, replicas: &[i32], delta: isize) {
-        for (at, node) in replicas.iter().enumerate() {
-            if let Some(count) = self.replicas.get_mut(node) {
-                *count = count.saturating_add_signed(delta);
-            }
-            if at == 0
-                && let Some(count) = self.leaders.get_mut(node)
-            {
-                *count = count.saturating_add_signed(delta);
-            }
-        }
-    }
-
-    fn rack(&self, node: i32) -> Option<&str> {
-        self.racks.get(&node)?.as_deref()
-    }
-
-    /// Whether the replica on `from` may move to `to`: no other replica is on that node, and the replica stays in its rack
-    /// or goes to one without a replica.
-    fn can_move_replica(&self, replicas: &[i32], from: i32, to: i32) -> bool {
-        let same_rack = |node: &i32| self.rack(*node).is_some() && self.rack(*node) == self.rack(to);
-        !replicas.contains(&to) && (same_rack(&from) || !replicas.iter().any(same_rack))
-    }
-
-    /// Returns the best node for a new replica of a partition whose other replicas are on `others`. Prefers the rack with
-    /// the fewest of them, and then the node with the fewest replicas.
-    fn least_loaded(&self, others: &[i32]) -> Option<i32> {
-        let candidates = self.replicas.iter().filter(|(node, _)| !others.contains(node));
-        let key = |node: &i32, count: usize| (self.rack_mate_count(others, *node), count, *node);
-        candidates.map(|(node, count)| key(node, *count)).min().map(|(_, _, node)| node)
-    }
-
-    /// Reorders `replicas` so that the node in `leader_candidates` with the fewest preferred leaderships comes first.
-    fn with_least_loaded_leader(&self, mut replicas: Vec<i32>, leader_candidates: &[i32]) -> Vec<i32> {
-        let count = |node: &i32| self.leaders.get(node).copied().unwrap_or(usize::MAX);
-        let first = replicas.iter().copied().filter(|node| leader_candidates.contains(node));
-        if let Some(first) = first.min_by_key(|node| (count(node), *node))
-            && let Some(at) = replicas.iter().position(|node| *node == first)
-        {
-            replicas.remove(at);
-            replicas.insert(0, first);
-        }
-        replicas
-    }
+/// Returns the nodes that are up and not draining.
+pub(super) fn serving_nodes(view: &View) -> BTreeSet<i32> {
+    view.live_nodes().into_iter().filter(|node| !view.nodes[node].is_draining).collect()
 }
 
 /// Plans moving every replica off `node`. With `shrink`, a partition for which no other node is available
 /// loses the replica.
 #[must_use]
 pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
-    let mut nodes = view.eligible();
-    nodes.remove(&node);
-    let mut load = NodeLoad::from_view(view, &nodes);
-    let mut drain = Drain::default();
-    for partition in view.partitions.iter().filter(|partition| partition.target().contains(&node)) {
-        let before = partition.target();
-        let remaining: Vec<i32> = before.iter().copied().filter(|other| *other != node).collect();
-        let mut after = remaining.clone();
-        match load.least_loaded(&remaining) {
-            Some(destination) => after.push(destination),
-            None if shrink && !remaining.is_empty() => {}
-            None => {
-                drain.stuck.push(partition.name());
-                continue;
-            }
-        }
-        // The controller rejects a target that has an unregistered node.
-        for at in 0..after.len() {
-            if !view.nodes.contains_key(&after[at])
-                && let Some(destination) = load.least_loaded(&after)
-            {
-                after[at] = destination;
-            }
-        }
-        if shrink && after.iter().any(|other| view.nodes.contains_key(other)) {
-            after.retain(|other| view.nodes.contains_key(other));
-        }
-        load.adjust_counts(&before, -1);
-        if before.first() == Some(&node) {
-            // Prefer a replica that already has the records as the next leader. The new replica becomes the
-            // preferred leader only if the partition has no other replica.
-            let leader_candidates = if remaining.is_empty() { after.clone() } else { remaining };
-            after = load.with_least_loaded_leader(after, &leader_candidates);
-        }
-        load.adjust_counts(&after, 1);
-        drain.moves.push(Move::new(partition, after));
-    }
-    drain
+    let (moves, stuck) = drain_with(view, &ShardLayout::default(), node, shrink);
+    Drain { moves, stuck: stuck.into_iter().map(|(name, _)| name).collect() }
+}
+
+/// Like [`drain`], but respects the disks. Also returns the partitions that cannot move, each with the reason.
+pub(super) fn drain_with(
+    view: &View,
+    layout: &ShardLayout,
+    node: i32,
+    shrink: bool,
+) -> (Vec<Move>, Vec<(String, Obstacle)>) {
+    let mut eligible = serving_nodes(view);
+    eligible.remove(&node);
+    let model = Model::new(view, layout, &eligible);
+    let Ok(position) = model.ids.binary_search(&node) else { return Default::default() };
+    let (moves, stuck) = commands::drain(&model.cluster, position, shrink);
+    (
+        model.named(moves),
+        stuck.into_iter().map(|(at, obstacle)| (view.partitions[at].name(), obstacle)).collect(),
+    )
 }
 
 /// Spreads each partition over the racks, and balances replicas, then preferred leaders, over the nodes that are up. The plan is
-/// empty if the cluster is already balanced, which means that the counts of any two nodes differ by at most one, as far as the
-/// racks allow.
+/// empty if the cluster is already balanced, which means that the counts of any two nodes differ by at most one, for each topic
+/// and in all, as far as the racks allow.
 #[must_use]
 pub fn rebalance(view: &View) -> Vec<Move> {
     rebalance_shards(view, &ShardLayout::default())
 }
 
-/// Like [`rebalance`], but also balances the shards of the nodes that `layout` covers.
+/// Like [`rebalance`], but in proportion to the nodes' shards, over which it also balances, and within their disks.
 #[must_use]
 pub(super) fn rebalance_shards(view: &View, layout: &ShardLayout) -> Vec<Move> {
-    let nodes = view.eligible();
-    let mut load = NodeLoad::from_view(view, &nodes);
-    let mut assignments: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
-    assignments.iter_mut().for_each(|replicas| load.spread_over_racks(replicas));
-    // Balancing the shards can make a further move between nodes possible, so the two kinds of move
-    // alternate. No move makes the nodes less balanced, so both loops terminate.
-    balance_replicas(&mut load, &mut assignments);
-    loop {
-        shards::balance(shards::BalanceTarget::Replica, view, layout, &mut load, &mut assignments);
-        if !balance_replicas(&mut load, &mut assignments) {
-            break;
-        }
+    let mut model = Model::new(view, layout, &serving_nodes(view));
+    // A partition without a leader could not complete its move.
+    for partition in model.cluster.partitions.iter_mut().filter(|one| one.mobility == Mobility::Urgent) {
+        partition.mobility = Mobility::Pinned;
     }
-    balance_leaders(&mut load, &mut assignments);
-    loop {
-        shards::balance(shards::BalanceTarget::Leader, view, layout, &mut load, &mut assignments);
-        if !balance_leaders(&mut load, &mut assignments) {
-            break;
-        }
-    }
-    let changed =
-        view.partitions.iter().zip(assignments).filter(|(partition, after)| partition.target() != *after);
-    changed.map(|(partition, after)| Move::new(partition, after)).collect()
-}
-
-/// Moves one replica at a time from the node with the most replicas to the node with the fewest. Returns
-/// whether any replica moved.
-fn balance_replicas(load: &mut NodeLoad, assignments: &mut [Vec<i32>]) -> bool {
-    let mut has_changed = false;
-    let mut by_node: BTreeMap<i32, BTreeSet<usize>> = BTreeMap::new();
-    for (at, replicas) in assignments.iter().enumerate() {
-        for node in replicas {
-            by_node.entry(*node).or_default().insert(at);
-        }
-    }
-    while let Some((from, to, at)) = next_replica_move(load, &by_node, assignments) {
-        load.adjust_counts(&assignments[at], -1);
-        assignments[at].iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
-        load.adjust_counts(&assignments[at], 1);
-        by_node.entry(from).or_default().remove(&at);
-        by_node.entry(to).or_default().insert(at);
-        has_changed = true;
-    }
-    has_changed
-}
-
-/// Returns the two nodes whose replica counts differ the most, and a partition whose replica can move from
-/// the first node to the second.
-fn next_replica_move(
-    load: &NodeLoad,
-    by_node: &BTreeMap<i32, BTreeSet<usize>>,
-    assignments: &[Vec<i32>],
-) -> Option<(i32, i32, usize)> {
-    for (from, to) in unbalanced_pairs(&load.replicas) {
-        let Some(hosted_partitions) = by_node.get(&from) else { continue };
-        if let Some(at) =
-            hosted_partitions.iter().find(|at| load.can_move_replica(&assignments[**at], from, to))
-        {
-            return Some((from, to, *at));
-        }
-    }
-    None
-}
-
-/// Moves one preferred leadership at a time from the node that has the most to the node that has the fewest,
-/// among the nodes with a replica of the partition. Returns whether any leadership moved.
-fn balance_leaders(load: &mut NodeLoad, assignments: &mut [Vec<i32>]) -> bool {
-    let mut has_changed = false;
-    while let Some((to, at)) = next_leader_move(load, assignments) {
-        load.adjust_counts(&assignments[at], -1);
-        assignments[at].retain(|node| *node != to);
-        assignments[at].insert(0, to);
-        load.adjust_counts(&assignments[at], 1);
-        has_changed = true;
-    }
-    has_changed
-}
-
-fn next_leader_move(load: &NodeLoad, assignments: &[Vec<i32>]) -> Option<(i32, usize)> {
-    unbalanced_pairs(&load.leaders).into_iter().find_map(|(from, to)| {
-        let can_transfer_leadership =
-            |replicas: &&Vec<i32>| replicas.first() == Some(&from) && replicas.contains(&to);
-        let at = assignments.iter().position(|replicas| can_transfer_leadership(&replicas))?;
-        Some((to, at))
-    })
-}
-
-/// Returns the pairs of nodes whose counts differ by more than one, largest difference first.
-fn unbalanced_pairs(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
-    let mut pairs = Vec::new();
-    for (from, more) in counts {
-        for (to, fewer) in counts {
-            if *more > fewer + 1 {
-                pairs.push((more - fewer, *from, *to));
-            }
-        }
-    }
-    pairs.sort_by_key(|(difference, from, to)| (usize::MAX - difference, *from, *to));
-    pairs.into_iter().map(|(_, from, to)| (from, to)).collect()
+    model.named(commands::rebalance(&model.cluster))
 }
 
 /// Plans setting the replication factor of a topic to `replicas`, keeping the preferred leader first. When
@@ -266,59 +95,59 @@ fn unbalanced_pairs(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
 /// partition has a leader, replicas on unregistered nodes are replaced.
 #[must_use]
 pub fn set_replication_factor(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
-    let mut load = NodeLoad::from_view(view, &view.eligible());
-    let mut moves = Vec::new();
-    for partition in view.partitions.iter().filter(|partition| partition.topic == topic) {
-        let before = partition.target();
-        let mut after = before.clone();
-        after.retain(|node| {
-            partition.leader.is_none_or(|leader| leader == *node) || view.nodes.contains_key(node)
-        });
-        while after.len() > replicas.max(1) {
-            let order = |node: i32| {
-                let is_follower = partition.leader != Some(node);
-                let is_down = view.nodes.get(&node).is_some_and(|known| !known.is_up);
-                (!partition.in_sync.contains(&node), is_down, is_follower, load.rack_mate_count(&after, node))
-            };
-            let Some(removed_index) = (0..after.len()).max_by_key(|at| order(after[*at])) else { break };
-            after.remove(removed_index);
-        }
-        while after.len() < replicas
-            && let Some(destination) = load.least_loaded(&after)
-        {
-            after.push(destination);
-        }
-        if after != before {
-            load.adjust_counts(&before, -1);
-            load.adjust_counts(&after, 1);
-            moves.push(Move::new(partition, after));
-        }
-    }
-    moves
+    resize(view, &ShardLayout::default(), replicas, |partition| partition.topic == topic)
 }
 
 /// Plans raising the replication factor of internal topics to the number of nodes, but at most `max_replicas`.
 #[must_use]
 pub fn raise_internal_replication_factor(view: &View, max_replicas: usize) -> Vec<Move> {
-    let nodes = view.eligible();
-    let replication_factor = nodes.len().min(max_replicas);
-    let mut load = NodeLoad::from_view(view, &nodes);
-    let mut moves = Vec::new();
-    for partition in view.partitions.iter().filter(|partition| partition.is_internal) {
-        let before = partition.target();
-        let mut after = before.clone();
-        while after.len() < replication_factor
-            && let Some(destination) = load.least_loaded(&after)
-        {
-            after.push(destination);
-        }
-        if after.len() > before.len() {
-            load.adjust_counts(&before, -1);
-            load.adjust_counts(&after, 1);
-            moves.push(Move::new(partition, after));
-        }
-    }
-    moves
+    grow_internal_with(view, &ShardLayout::default(), max_replicas)
+}
+
+pub(super) fn grow_internal_with(view: &View, layout: &ShardLayout, max_replicas: usize) -> Vec<Move> {
+    let replicas = view.eligible().len().min(max_replicas);
+    resize(view, layout, replicas, |partition| partition.is_internal && partition.target().len() < replicas)
+}
+
+/// Plans giving the selected partitions this many replicas, as far as the disks allow.
+pub(super) fn resize(
+    view: &View,
+    layout: &ShardLayout,
+    replicas: usize,
+    is_selected: impl Fn(&Partition) -> bool,
+) -> Vec<Move> {
+    let model = Model::new(view, layout, &view.eligible());
+    let selected = Vec::from_iter((0..view.partitions.len()).filter(|at| is_selected(&view.partitions[*at])));
+    let removal_rank = |at: usize, position: usize| {
+        let (partition, node) = (&view.partitions[at], model.ids[position]);
+        let is_follower = partition.leader != Some(node);
+        let is_down = match view.nodes.get(&node) {
+            Some(known) => !known.is_up,
+            // It may have the only copy.
+            None if partition.leader.is_none() || !is_follower => return None,
+            None => true,
+        };
+        Some((!partition.in_sync.contains(&node), is_down, is_follower))
+    };
+    model.named(commands::resize(&model.cluster, &selected, replicas, removal_rank))
+}
+
+/// Returns the partitions that have at least half of their replicas in one rack, and that a rebalance would spread.
+pub(super) fn exposed_to_a_rack(view: &View) -> impl Iterator<Item = &Partition> {
+    let (eligible, rack) = (serving_nodes(view), |node: &i32| view.nodes.get(node)?.rack.as_deref());
+    view.partitions.iter().filter(move |partition| {
+        let replicas = partition.target();
+        let mate_count = |node: &i32| {
+            replicas
+                .iter()
+                .filter(|other| *other != node && rack(node).is_some() && rack(other) == rack(node))
+                .count()
+        };
+        let most = replicas.iter().filter(|node| eligible.contains(node)).map(mate_count).max().unwrap_or(0);
+        2 * (most + 1) >= replicas.len()
+            && most > 0
+            && eligible.iter().any(|node| !replicas.contains(node) && mate_count(node) < most)
+    })
 }
 
 /// Returns the move that makes `node` the preferred leader, or `None` if the node has no replica of the
@@ -332,6 +161,8 @@ pub fn set_preferred_leader(partition: &Partition, node: i32) -> Option<Move> {
     Some(Move::new(partition, replicas))
 }
 
+#[cfg(test)]
+mod shard_tests;
 #[cfg(test)]
 pub(super) mod tests;
 

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::cluster::layout::Disk;
 use crate::cluster::view::Node;
 
 /// Builds a view with nodes 1 to `racks.len()`, all up and in these racks, and one topic whose partitions
@@ -268,4 +269,71 @@ fn a_rebalance_spreads_the_replicas_that_share_a_rack() {
 
     view.nodes.get_mut(&3).unwrap().is_up = false;
     assert_eq!(Vec::from_iter(exposed_to_a_rack(&view).map(|partition| partition.index)), [1, 2]);
+}
+
+/// Adds a topic whose partitions have these replicas.
+fn add_topic(view: &mut View, name: &str, partitions: &[&[i32]]) {
+    let added = view_of(&[], partitions).partitions.into_iter();
+    view.partitions.extend(added.map(|partition| Partition { topic: name.to_owned(), ..partition }));
+}
+
+/// Returns the numbers of a topic's leaders and replicas on each node.
+fn topic_counts(view: &View, topic: &str) -> Vec<(usize, usize)> {
+    let mut view = view.clone();
+    view.partitions.retain(|partition| partition.topic == topic);
+    view.nodes.keys().map(|node| view.leader_and_replica_counts(*node)).collect()
+}
+
+#[test]
+fn new_nodes_get_their_share_of_every_topic_with_the_fewest_copies() {
+    let mut view = view_of(&[None; 5], &[[1, 2, 3].as_slice(); 50]);
+    add_topic(&mut view, "u", &[[1, 2, 3].as_slice(); 10]);
+    add_topic(&mut view, "v", &[[2].as_slice(); 5]);
+    let after = apply_moves(&view, &rebalance(&view));
+    for (topic, expected) in [("t", (10, 30)), ("u", (2, 6)), ("v", (1, 1))] {
+        assert_eq!(topic_counts(&after, topic), [expected; 5], "{topic}");
+    }
+    let pairs = view.partitions.iter().zip(&after.partitions);
+    let copies = pairs.flat_map(|(old, new)| new.replicas.iter().filter(|node| !old.replicas.contains(node)));
+    assert_eq!((copies.count(), rebalance(&after)), (2 * 30 + 2 * 6 + 4, vec![]));
+}
+
+/// Gives each replica 100 bytes, and each node one shard and this much of 1,000 bytes in use.
+fn layout_with_disks(view: &View, used_bytes: &[u64]) -> ShardLayout {
+    let mut layout = ShardLayout::default();
+    for (node, used_bytes) in (1..).zip(used_bytes) {
+        layout.shard_counts.insert(node, 1);
+        layout.disks.insert(node, Disk::new(1_000, *used_bytes));
+    }
+    for (group, partition) in (1..).zip(&view.partitions) {
+        layout.groups.entry(partition.topic.clone()).or_default().insert(partition.index, group);
+        layout.sizes.extend(partition.replicas.iter().map(|node| ((group, *node), 100)));
+    }
+    layout
+}
+
+#[test]
+fn every_plan_respects_the_disks_and_a_drain_names_what_does_not_fit() {
+    let mut view = view_of(&[None; 3], &[[1].as_slice(); 6]);
+    let layout = layout_with_disks(&view, &[600, 850, 480]);
+    let (moves, stuck) = drain_with(&view, &layout, 1, true);
+    assert!(moves.len() == 4 && moves.iter().all(|one| one.replicas == [3]), "{moves:?}");
+    assert_eq!(stuck, ["t-4", "t-5"].map(|name| (name.to_owned(), Obstacle::NoSpace)));
+    for moves in [rebalance_shards(&view, &layout), resize(&view, &layout, 2, |_| true)] {
+        assert!(!moves.is_empty() && moves.iter().all(|one| !one.replicas.contains(&2)), "{moves:?}");
+    }
+
+    // A copy that has just begun needs its space too.
+    let running = &mut view.partitions[0];
+    (running.replicas, running.adding, running.removing) = (vec![3, 1], vec![3], vec![1]);
+    assert_eq!(drain_with(&view, &layout, 1, false).0.len(), 3);
+}
+
+#[test]
+fn a_draining_node_gets_nothing_from_another_drain_or_a_rebalance() {
+    let mut view = view_of(&[None; 4], &[&[1], &[1], &[1], &[1], &[1], &[1], &[2]]);
+    view.nodes.get_mut(&2).unwrap().is_draining = true;
+    for moves in [drain(&view, 1, false).moves, rebalance(&view)] {
+        assert!(!moves.is_empty() && moves.iter().all(|one| one.replicas != [2]), "{moves:?}");
+    }
 }

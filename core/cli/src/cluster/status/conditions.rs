@@ -117,7 +117,7 @@ pub(super) fn problems(view: &View, node_conditions: &NodeConditions) -> Vec<Str
     problems
 }
 
-/// Returns whether the replicas that a condition counts as missing may all be those of moves. The view cannot tell for a
+/// Returns whether the replicas that an older node counts as missing may all be those of moves. The view cannot tell for a
 /// partition that the condition does not name, because the user may not be allowed to describe it.
 fn is_explained_by_moves(view: &View, condition: &Condition) -> bool {
     // A move whose replicas are all in sync, as while it only removes some, explains nothing.
@@ -131,10 +131,16 @@ fn is_explained_by_moves(view: &View, condition: &Condition) -> bool {
 
 /// Returns the warnings that the command does not find by itself.
 pub(in crate::cluster) fn warnings(node_conditions: &NodeConditions) -> impl Iterator<Item = String> {
+    let kinds = [
+        Kind::BalancerProblem,
+        Kind::RegistryProblem,
+        Kind::QuorumAtRisk,
+        Kind::MoveStalled,
+        Kind::PeerConnectionsLow,
+    ];
     let all = node_conditions.iter().flat_map(|(_, conditions)| conditions).flat_map(Conditions::iter);
     std::collections::BTreeSet::from_iter(
-        all.filter(|one| one.is(Kind::BalancerProblem) || one.is(Kind::RegistryProblem))
-            .map(Condition::to_string),
+        all.filter(|one| kinds.into_iter().any(|kind| one.is(kind))).map(Condition::to_string),
     )
     .into_iter()
 }

@@ -100,6 +100,8 @@ fn quorum_role(view: &View, id: i32, node: &Node) -> String {
         Some(_) if view.controller == Some(id) => "leader".to_owned(),
         Some(member) if member.is_voter && member.lag == 0 => "voter".to_owned(),
         Some(member) if member.is_voter => format!("voter, lag {}", member.lag),
+        Some(member) if view.has_joined_quorum(id) && member.lag == 0 => "observer".to_owned(),
+        Some(member) if view.has_joined_quorum(id) || !node.is_up => format!("observer, lag {}", member.lag),
         Some(member) => format!("joining, lag {}", member.lag),
         None if view.quorum_error.is_some() => "unknown".to_owned(),
         None => "-".to_owned(),
@@ -159,7 +161,7 @@ fn query_each_node(view: &View, access: &ConnectionSettings) -> Responses {
 
 /// Queries the nodes that are up, other than `skipped`. One after another, a silent node would use up the command's time, and
 /// those after it would seem silent too.
-fn query_in_parallel<T: Send>(
+pub(super) fn query_in_parallel<T: Send>(
     view: &View,
     skipped: Option<i32>,
     query: impl Fn(&Node) -> T + Sync,
@@ -266,7 +268,7 @@ fn problems(view: &View, responses: &Responses, node_conditions: &conditions::No
     } else if let Some(error) = &view.quorum_error {
         problems.push(format!(
             "the metadata quorum has no reachable leader ({error}): no changes are possible until a \
-             majority of its members can reach each other"
+             majority of its voters can reach each other"
         ));
     }
     for (id, node) in &view.nodes {
@@ -288,7 +290,11 @@ fn problems(view: &View, responses: &Responses, node_conditions: &conditions::No
                  metadata quorum: the node's disk is being replaced, or the two nodes cannot reach each \
                  other"
             )),
-            Some(member) if member.is_voter => {}
+            _ if view.has_joined_quorum(*id) => {}
+            Some(_) if view.nodes.len() > 3 && !is_reached => {}
+            Some(_) if view.nodes.len() > 3 => problems.push(format!(
+                "node {id} does not (yet) follow the metadata quorum: it is joining, or cannot reach the active controller"
+            )),
             _ => problems.push(format!("node {id} is not (yet) a voter in the metadata quorum")),
         }
     }

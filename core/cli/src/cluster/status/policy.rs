@@ -59,19 +59,6 @@ pub(in crate::cluster) fn read(view: &View, access: &ConnectionSettings) -> Node
     values
 }
 
-/// Every node votes in the metadata quorum. With fewer than three racks, one of them always has half of the votes.
-fn quorum_rack_warning(view: &View) -> Option<String> {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for rack in view.nodes.values().filter_map(|node| node.rack.as_deref()) {
-        *counts.entry(rack).or_default() += 1;
-    }
-    let nodes = view.nodes.len();
-    let (rack, count) = counts.iter().find(|(_, count)| counts.len() >= 3 && 2 * **count >= nodes)?;
-    Some(format!(
-        "rack {rack} has {count} of the {nodes} nodes, so there is no active controller while it is down; add nodes in other racks"
-    ))
-}
-
 /// Returns the warnings for this cluster.
 pub(in crate::cluster) fn warnings(view: &View, values: &NodesByConfigValue) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -109,7 +96,6 @@ pub(in crate::cluster) fn warnings(view: &View, values: &NodesByConfigValue) -> 
              {names}; run: cluster rebalance"
         ));
     }
-    warnings.extend(quorum_rack_warning(view));
     for (name, by_value) in values.iter().filter(|(_, by_value)| by_value.len() > 1) {
         let value_descriptions = by_value.iter().map(|(value, nodes)| {
             format!("{value} on node {}", nodes.iter().map(i32::to_string).collect::<Vec<_>>().join(" and "))

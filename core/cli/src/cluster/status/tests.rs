@@ -268,7 +268,7 @@ fn a_move_does_not_excuse_an_under_replicated_partition_that_the_user_cannot_see
 }
 
 #[test]
-fn a_partition_or_a_quorum_that_needlessly_depends_on_one_rack_is_a_warning() {
+fn a_partition_that_needlessly_depends_on_one_rack_is_a_warning() {
     let warnings = |racks: &[Option<&str>], replicas: &[i32]| {
         policy::warnings(
             &crate::cluster::plan::tests::view_of(racks, &[&[1, 2, 3], replicas]),
@@ -280,6 +280,5 @@ fn a_partition_or_a_quorum_that_needlessly_depends_on_one_rack_is_a_warning() {
     let partition = "1 partition(s) have at least half of their replicas in one rack and are unavailable while it is down: t-1; \
                      run: cluster rebalance";
     assert_eq!(warnings(&racks, &[1, 2, 4]), [partition]);
-    let quorum = "rack a has 2 of the 4 nodes, so there is no active controller while it is down; add nodes in other racks";
-    assert_eq!(warnings(&racks[..4], &[2, 3, 4]), [quorum]);
+    assert_eq!(warnings(&racks[..4], &[2, 3, 4]), [""; 0]);
 }

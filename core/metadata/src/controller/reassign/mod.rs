@@ -90,7 +90,7 @@ impl Controller {
     }
 
     /// Plans AddRaftVoter, version 0. A broker joins the metadata quorum when it registers, so the response
-    /// only says that it is a voter, or how it can become one.
+    /// only says whether it is a voter or an observer, or how it can join.
     pub fn plan_voter_addition(
         &mut self,
         request: &AddRaftVoterRequest,
@@ -162,8 +162,17 @@ impl Controller {
             return Err(EntryError::new(ResponseError::InvalidRequest, message));
         };
         let members = self.speculative.metadata_replicas();
+        let voters = BTreeSet::from_iter(context.snapshot.voters());
+        let is_observer = |node| context.snapshot.brokers.contains_key(&node) && !voters.contains(&node);
+        if members.of_node(node).is_some() && is_observer(node) {
+            let message = format!(
+                "Node {node} is an observer. The active controller chooses three or five voters by itself."
+            );
+            return Err(EntryError::new(ResponseError::InvalidRequest, message));
+        }
         if members.of_node(node).is_some() {
-            let voters = voter_keys(&members.target());
+            let voters = members.target().into_iter().filter(|member| !is_observer(member.node));
+            let voters = voter_keys(&Vec::from_iter(voters));
             let message = format!(
                 "The voter id for {} is already part of the set of voters {voters}.",
                 voter_key(node, &requested_directory)
@@ -221,7 +230,9 @@ impl Controller {
             .filter(|member| fenced.contains(&member.node))
             .map(|member| member.node.to_string());
         let down = Vec::from_iter(down);
-        if fenced.contains(&node) || down.len() * 2 < others.len() {
+        let is_observer = context.snapshot.brokers.contains_key(&node)
+            && context.snapshot.voters().all(|voter| voter != node);
+        if fenced.contains(&node) || is_observer || down.len() * 2 < others.len() {
             return Ok(());
         }
         let message = format!(
@@ -404,6 +415,13 @@ fn plan_partition(
         let message = format!(
             "The replication factor of {name}:{index} is {factor}, but the move was planned for another."
         );
+        return Err(EntryError::new(ResponseError::ReassignmentInProgress, message));
+    }
+    // A command's plan may be older than a drain, which the new replica would end.
+    let is_drained =
+        |node: &&NodeId| state.draining().contains(*node) && target.iter().all(|one| one.node != **node);
+    if let Some(node) = requested_nodes.iter().find(is_drained).filter(|_| planned_factor.is_some()) {
+        let message = format!("Node {node} has been drained since the move of {name}:{index} was planned.");
         return Err(EntryError::new(ResponseError::ReassignmentInProgress, message));
     }
     if !allow_replication_factor_change && request.replicas.is_some() && requested_nodes.len() != factor {

@@ -345,6 +345,15 @@ impl SnapshotBuilder {
         }
     }
 
+    /// Records the voters of the metadata quorum; none if all nodes vote. Internal.
+    #[doc(hidden)]
+    pub fn set_voters(&mut self, nodes: BTreeSet<NodeId>) {
+        let known = &mut self.next_snapshot.balancer.membership.voters;
+        if **known != nodes {
+            (*known, self.dirty) = (Arc::new(nodes), true);
+        }
+    }
+
     fn view_mut(&mut self, topic: &Uuid, partition_index: i32) -> Option<&mut PartitionView> {
         let name = self.next_snapshot.names.get(topic)?;
         let view = Arc::make_mut(self.next_snapshot.topics.get_mut(name)?);

@@ -41,6 +41,7 @@ use crate::node::outdated;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
 mod open_transactions;
+pub(crate) mod quorum;
 
 /// A planned recovery, before it is carried out.
 pub struct Recovery<'a> {

@@ -27,14 +27,15 @@ use serde_json::json;
 
 use super::checked_view::{CheckedView, DESCRIBE_TOPICS_HINT, OUTDATED_MESSAGE, may_lack_topics};
 use super::layout::ShardLayout;
+use super::mover::Mover;
 use super::plan::{self, Move};
 use super::status::conditions::unfit_nodes;
 use super::status::rejected_by_leaders;
 use super::view::{DESCRIBE_DENIED_MESSAGE, Partition, View};
 use super::{Failure, Outcome, print_warning};
 
-/// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
-const REASSIGNMENT_BATCH_SIZE: usize = 50;
+mod drain;
+
 /// Replication factor of internal topics, once the cluster has that many nodes.
 const INTERNAL_REPLICATION_FACTOR: usize = 3;
 /// Longest timeout of a single change request, in milliseconds.
@@ -46,26 +47,48 @@ const LISTED_REASSIGNMENTS_MAX: usize = 100;
 pub(crate) struct ClusterAdmin {
     client: Client,
     deadline: Deadline,
+    /// The allowance of each disk in the first plan. A new one in each plan would fill the disk step by step.
+    allowances: BTreeMap<i32, u64>,
+    /// The nodes of which the output has said that they get no replicas.
+    named_nodes: BTreeSet<i32>,
 }
 
 impl ClusterAdmin {
     /// Creates a change that uses `client` and times out at `deadline`.
     pub(crate) fn new(client: Client, deadline: Deadline) -> Self {
-        Self { client, deadline }
+        Self { client, deadline, allowances: BTreeMap::new(), named_nodes: BTreeSet::new() }
     }
 
     fn request_timeout_ms(&self) -> i32 {
         self.client.access().request_deadline().request_timeout_ms(REQUEST_TIMEOUT_MS)
     }
 
-    /// Returns the view from which to plan. An unfit node counts as down, so that it gets no replica and no leadership.
-    fn planning_view(&self, view: &View, draining: Option<i32>) -> View {
-        let (unfit, mut view) = (unfit_nodes(view, draining, self.client.access()), view.clone());
-        for (id, reason) in unfit {
-            print_progress(&format!("node {id} {reason}, and gets no new replicas"));
-            view.nodes.entry(id).and_modify(|node| node.is_up = false);
+    /// Returns the view and the disks from which to plan. An unfit node counts as down, so that it gets no replica and no leadership.
+    fn planning_input(&mut self, view: &View, draining: Option<i32>) -> (View, ShardLayout) {
+        let mut layout = ShardLayout::read(view, self.client.access());
+        // One lost response must not change a plan.
+        if layout.silent_nodes(view).any(|id| !self.named_nodes.contains(&id))
+            && self.deadline.wait_for_next_poll()
+        {
+            layout = ShardLayout::read(view, self.client.access());
         }
-        view
+        let (mut unfit, mut view) = (unfit_nodes(view, draining, self.client.access()), view.clone());
+        for (id, _) in &unfit {
+            view.nodes.entry(*id).and_modify(|node| node.is_up = false);
+        }
+        unfit.extend(
+            layout
+                .silent_nodes(&view)
+                .filter(|id| Some(*id) != draining)
+                .map(|id| (id, "does not report its disk")),
+        );
+        for (id, reason) in unfit.into_iter().filter(|(id, _)| self.named_nodes.insert(*id)) {
+            print_progress(&format!("node {id} {reason}, and gets no new replicas"));
+        }
+        for (id, disk) in &mut layout.disks {
+            disk.allowance_bytes = *self.allowances.entry(*id).or_insert(disk.allowance_bytes);
+        }
+        (view, layout)
     }
 
     /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
@@ -81,61 +104,20 @@ impl ClusterAdmin {
         let (mut view, mut changed) = (view, 0);
         // A recovery that was running may have added replicas since the first plan.
         for _ in 0..2 {
-            let moves = plan::set_replication_factor(&self.planning_view(&view, None), topic, replicas);
-            changed += self.reassign_in_batches(&moves, None)?;
+            let (planned_on, layout) = self.planning_input(&view, None);
+            let moves = plan::resize(&planned_on, &layout, replicas, |partition| partition.topic == topic);
+            changed += self.reassign(&moves, &view, false)?;
             view = self
                 .wait_for_reassignments(|partition| partition.topic == topic && partition.is_reassigning())?;
         }
         let partitions = view.partitions.iter().filter(|partition| partition.topic == topic);
-        match partitions.filter(|partition| partition.target().len() < replicas).count() {
+        match partitions.filter(|partition| partition.target().len() != replicas).count() {
             0 => Ok(changed),
             count => Err(Failure::Refused(format!(
-                "{count} partition(s) still have fewer than {replicas} replicas, because too few nodes are up and have disk \
+                "{count} partition(s) do not have {replicas} replicas, because too few nodes are up and have disk \
                  space: add space or nodes, and run the command again"
             ))),
         }
-    }
-
-    /// `cluster drain`.
-    pub(super) fn drain(&mut self, node: i32, shrink: bool) -> Result<Outcome, Failure> {
-        let mut count = 0;
-        let view = self.read_view_of_all_replicas_on(node)?;
-        // `kafka-cluster.sh unregister` leaves a node's replicas assigned to it.
-        if view.leader_and_replica_counts(node).1 == 0 {
-            check_node_exists(&view, node)?;
-        }
-        let next_step = match view.nodes.contains_key(&node) {
-            true => format!("remove it with: cluster remove {node}"),
-            false => "it is already unregistered".to_owned(),
-        };
-        // Repeat until the plan is empty, because topics that are created during the drain may still get
-        // replicas on the node.
-        loop {
-            let view = self.read_view_of_all_replicas_on(node)?;
-            let moves = drain_plan(&self.planning_view(&view, Some(node)), node, shrink)?;
-            self.mark_draining(node, true)?;
-            // A reassignment that was already running may be cancelled, which leaves its replica on the node.
-            let is_leaving = |partition: &Partition| {
-                partition.replicas.contains(&node) && !partition.target().contains(&node)
-            };
-            if moves.is_empty() {
-                self.wait_for_reassignments(is_leaving)?;
-                if self.read_view_of_all_replicas_on(node)?.leader_and_replica_counts(node).1 == 0 {
-                    break;
-                }
-            }
-            let moved = self.reassign_in_batches(&moves, Some(&view))?;
-            count += moved;
-            if moved < moves.len() && !self.deadline.wait_for_next_poll() {
-                return Err(Failure::NotInTime(format!(
-                    "{} partition(s) are being recovered, and cannot be moved yet; timed out (--timeout), run the command \
-                     again to continue",
-                    moves.len() - moved
-                )));
-            }
-        }
-        let text = format!("node {node} is drained ({count} replicas moved); {next_step}\n");
-        Ok(Outcome::success(text, json!({ "node": node, "moved": count })))
     }
 
     /// Marks a node as draining, or clears the mark. Once a marked node has no replicas left, no new
@@ -146,9 +128,14 @@ impl ClusterAdmin {
         self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark)).map(drop)
     }
 
-    fn rebalance_plan(&self, view: &View) -> Vec<Move> {
-        let view = self.planning_view(view, None);
-        plan::rebalance_shards(&view, &ShardLayout::read(&view, self.client.access()))
+    fn rebalance_plan(&mut self, view: &View) -> Vec<Move> {
+        for (id, _) in view.nodes.iter().filter(|(id, node)| node.is_draining && !view.is_drained(**id)) {
+            print_progress(&format!(
+                "node {id} is draining, and gets no new replicas until `cluster add {id}`"
+            ));
+        }
+        let (view, layout) = self.planning_input(view, None);
+        plan::rebalance_shards(&view, &layout)
     }
 
     /// `cluster rebalance`.
@@ -156,6 +143,9 @@ impl ClusterAdmin {
         let view = self.read_view()?;
         let moves = self.rebalance_plan(&view);
         if dry_run {
+            if moves.is_empty() {
+                warn_of_shared_racks(&view);
+            }
             return Ok(plan_outcome(&view, &moves));
         }
         let elected_count = self.reassign_and_elect(&moves, &view)?;
@@ -186,14 +176,14 @@ impl ClusterAdmin {
                 })?;
                 return self.move_leader(topic, index, node);
             }
-            self.reassign_in_batches(std::slice::from_ref(&preferred), Some(&view))?;
+            self.reassign(std::slice::from_ref(&preferred), &view, true)?;
         }
         self.elect(std::slice::from_ref(&preferred))?;
         let text = format!("{topic}-{index} is led by node {node}\n");
         Ok(Outcome::success(text, json!({ "topic": topic, "partition": index, "leader": node })))
     }
 
-    /// `cluster add`: waits for a newly started node, makes it a voter, and assigns it replicas of the
+    /// `cluster add`: waits for a newly started node, and assigns it replicas of the
     /// internal topics.
     pub(super) fn add(&mut self, node: i32, rebalance: bool) -> Result<Outcome, Failure> {
         let view = self.read_view()?;
@@ -206,8 +196,9 @@ impl ClusterAdmin {
         );
         self.wait_until(&timeout_message, |view| view.nodes.get(&node).is_some_and(|node| node.is_up))?;
         print_progress(&format!("node {node} is registered"));
-        self.make_voter(node)?;
-        print_progress(&format!("node {node} is a voter in the metadata quorum"));
+        let member = self.join_quorum(node)?.nodes.remove(&node).and_then(|known| known.member);
+        let role = if member.is_some_and(|member| member.is_voter) { "a voter in" } else { "an observer of" };
+        print_progress(&format!("node {node} is {role} the metadata quorum"));
         if view.nodes.get(&node).is_some_and(|node| node.is_draining) {
             self.mark_draining(node, false)?;
             let timeout_message = format!(
@@ -216,12 +207,16 @@ impl ClusterAdmin {
             self.wait_until(&timeout_message, |view| !view.is_drained(node))?;
         }
         let view = self.read_view()?;
-        let internal_moves = plan::raise_internal_replication_factor(
-            &self.planning_view(&view, None),
-            INTERNAL_REPLICATION_FACTOR,
-        );
-        self.reassign_in_batches(&internal_moves, None)?;
-        let mut moved = internal_moves.len();
+        let (planned_on, layout) = self.planning_input(&view, None);
+        let internal_moves = plan::grow_internal_with(&planned_on, &layout, INTERNAL_REPLICATION_FACTOR);
+        let mut moved = self.reassign(&internal_moves, &view, false)?;
+        let short_count =
+            plan::raise_internal_replication_factor(&self.read_view()?, INTERNAL_REPLICATION_FACTOR).len();
+        if short_count > 0 {
+            print_warning(&format!(
+                "{short_count} partition(s) of internal topics lack replicas, because too few nodes have disk space"
+            ));
+        }
         if rebalance {
             let view = self.read_view()?;
             let moves = self.rebalance_plan(&view);
@@ -307,7 +302,7 @@ impl ClusterAdmin {
             }
         }
         Err(Failure::NotInTime(format!(
-            "{OUTDATED_MESSAGE}; timed out (--timeout), start a majority of the nodes and run the command again"
+            "{OUTDATED_MESSAGE}; timed out (--timeout), start a majority of the voters and run the command again"
         )))
     }
 
@@ -339,9 +334,9 @@ impl ClusterAdmin {
         self.wait_until("reassignments are still running", |view| !view.partitions.iter().any(&is_awaited))
     }
 
-    /// Waits until the node is a voter in the metadata quorum. A newly registered node joins the quorum on
+    /// Waits until the node is a voter or an observer. A newly registered node joins the quorum on
     /// its own. If the node was removed from the quorum, the active controller says how it can join again.
-    fn make_voter(&mut self, node: i32) -> Result<(), Failure> {
+    fn join_quorum(&mut self, node: i32) -> Result<View, Failure> {
         let view = self.read_view()?;
         if view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
             let mut request = AddRaftVoterRequest::default()
@@ -351,33 +346,33 @@ impl ClusterAdmin {
                 request.timeout_ms = self.request_timeout_ms();
                 let response: AddRaftVoterResponse = self.client.send(ApiKey::AddRaftVoter, &request)?;
                 let is_already_voter = response.error_code == ResponseError::DuplicateVoter.code();
-                if response.error_code == 0 || is_already_voter {
+                let is_observer =
+                    response.error_message.as_ref().is_some_and(|text| text.contains("is an observer"));
+                if response.error_code == 0 || is_already_voter || is_observer {
                     break;
                 }
                 self.backoff_or_fail(response.error_code, response.error_message.as_ref())?;
             }
         }
-        let is_voter = |view: &View| {
-            let member = view.nodes.get(&node).and_then(|node| node.member.as_ref());
-            member.is_some_and(|member| member.is_voter)
-        };
-        self.wait_until(&format!("node {node} is not yet a voter in the metadata quorum"), is_voter)?;
-        Ok(())
+        self.wait_until(&format!("node {node} has not yet joined the metadata quorum"), |view| {
+            view.has_joined_quorum(node)
+        })
     }
 
     /// Moves replicas, then elects the preferred leaders. Returns the number of leaders changed.
     fn reassign_and_elect(&mut self, moves: &[Move], planned_on: &View) -> Result<usize, Failure> {
-        let skipped = moves.len() - self.reassign_in_batches(moves, Some(planned_on))?;
+        let skipped = moves.len() - self.reassign(moves, planned_on, true)?;
         if skipped > 0 {
             return Err(Failure::Refused(format!(
-                "{skipped} partition(s) were not moved, because they are being recovered or their replication factor has \
-                 changed: run the command again later"
+                "{skipped} partition(s) were not moved, because they are being recovered, their replication factor has \
+                 changed, a node is down, or their moves were cancelled: run the command again later"
             )));
         }
         // The plan counts the moves that were already running as complete.
         let running = BTreeSet::from_iter(planned_on.reassigning().map(Partition::name));
         let view =
             self.wait_for_reassignments(|one| one.is_reassigning() && running.contains(&one.name()))?;
+        warn_of_shared_racks(&view);
         let offline_count = view.offline().count();
         if offline_count > 0 {
             print_warning(&format!("{offline_count} partition(s) have no leader; `cluster health` says why"));
@@ -404,55 +399,78 @@ impl ClusterAdmin {
         Ok(elections.len())
     }
 
-    /// Moves replicas in batches, and waits for each batch to complete. Returns the number of partitions moved.
+    /// Carries out a plan, a few moves at a time. Returns the number of partitions moved.
     ///
-    /// A plan that takes its replication factors from the view `planned_on` skips the partitions for which they are wrong.
-    /// During a recovery, a view has only some of a partition's replicas.
-    fn reassign_in_batches(&mut self, moves: &[Move], planned_on: Option<&View>) -> Result<usize, Failure> {
-        let mut done = 0;
-        for (batch_index, batch) in moves.chunks(REASSIGNMENT_BATCH_SIZE).enumerate() {
-            if batch_index > 0 {
-                check_no_target_is_drained(&self.read_view()?, batch)?;
-            }
-            let batch = self.start_reassignments(batch, planned_on)?;
-            let (mut printed_count, mut pending) = (usize::MAX, batch.clone());
-            while !batch.is_empty() {
-                let view = self.read_view()?;
-                // A completed move stays completed, even if the balancer moves the partition again.
-                pending.retain(|reassignment| !is_reassignment_complete(&view, reassignment));
-                let completed_count = batch.len() - pending.len();
-                if completed_count != printed_count {
-                    print_progress(&format!(
-                        "{} of {} partition(s) moved",
-                        done + completed_count,
-                        moves.len()
-                    ));
-                    printed_count = completed_count;
-                }
-                if completed_count == batch.len() {
-                    break;
-                }
-                if !self.deadline.wait_for_next_poll() {
-                    return Err(Failure::NotInTime(format!(
-                        "{} of {} partition(s) moved, {} in progress; timed out (--timeout), run the \
-                         command again to continue",
-                        done + completed_count,
-                        moves.len(),
-                        batch.len() - completed_count
-                    )));
+    /// With `keeps_factors`, the controller skips the partitions whose replication factor is not that of the view, or whose new
+    /// node has been drained since. During a recovery, a view has only some of a partition's replicas.
+    fn reassign(&mut self, moves: &[Move], planned_on: &View, keeps_factors: bool) -> Result<usize, Failure> {
+        let (mut mover, mut waiting) = (Mover::new(), moves.to_vec());
+        while !(waiting.is_empty() && mover.is_idle()) {
+            let view = self.read_view()?;
+            mover.observe(&view);
+            let places = mover.free_places(&view);
+            if places > 0 && !waiting.is_empty() {
+                check_no_target_is_drained(&view, &waiting)?;
+                self.start_some(&mut mover, &mut waiting, &view, (planned_on, keeps_factors))?;
+                // All of these were postponed.
+                if keeps_factors && mover.is_idle() {
+                    waiting.clear();
                 }
             }
-            done += batch.len();
+            match waiting.is_empty() && mover.is_idle() {
+                true => mover.report(0, Vec::new),
+                false => self.wait_for_moves(&mut mover, waiting.len(), &view)?,
+            }
         }
-        Ok(done)
+        Ok(mover.moved_count())
     }
 
-    /// Returns the moves that were started.
-    fn start_reassignments<'a>(
+    /// Starts moves until the places are taken, and leaves the others in `waiting`. Postponed ones take no place.
+    fn start_some(
         &mut self,
-        moves: &'a [Move],
+        mover: &mut Mover,
+        waiting: &mut Vec<Move>,
+        view: &View,
+        (planned_on, keeps_factors): (&View, bool),
+    ) -> Result<(), Failure> {
+        let mut places = mover.free_places(view);
+        let mut postponed = Vec::from_iter(waiting.extract_if(.., |one| mover.would_be_blocked(view, one)));
+        while places > 0 && !waiting.is_empty() {
+            let some = Vec::from_iter(waiting.drain(..places.min(waiting.len())));
+            let refused = self.start_reassignments(&some, keeps_factors.then_some(planned_on))?;
+            for one in some {
+                if refused.contains(&(one.topic.clone(), one.index)) {
+                    postponed.push(one);
+                } else {
+                    mover.add(&one, planned_on.partition(&one.topic, one.index).map(Partition::target));
+                    places -= 1;
+                }
+            }
+        }
+        waiting.extend(postponed);
+        Ok(())
+    }
+
+    /// Reports the progress, and waits until the next poll.
+    fn wait_for_moves(&self, mover: &mut Mover, waiting_count: usize, view: &View) -> Result<(), Failure> {
+        let read_progress = || super::balancer::reassignments(view, self.client.access());
+        mover.report(waiting_count, read_progress);
+        match self.deadline.wait_for_next_poll() {
+            true => Ok(()),
+            false if mover.is_idle() && waiting_count > 0 => Err(Failure::NotInTime(format!(
+                "{waiting_count} partition(s) are being recovered or wait for a node, and cannot be moved yet; timed out (--timeout), run the \
+                 command again to continue"
+            ))),
+            false => Err(mover.timeout(waiting_count, read_progress())),
+        }
+    }
+
+    /// Returns the partitions that cannot be moved yet.
+    fn start_reassignments(
+        &mut self,
+        moves: &[Move],
         planned_on: Option<&View>,
-    ) -> Result<Vec<&'a Move>, Failure> {
+    ) -> Result<Vec<(String, i32)>, Failure> {
         let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
         for reassignment in moves {
             let replicas = reassignment.replicas.iter().copied().map(BrokerId).collect();
@@ -470,22 +488,7 @@ impl ClusterAdmin {
             ReassignableTopic::default().with_name(topic_name(topic)).with_partitions(partitions)
         });
         let request = AlterPartitionReassignmentsRequest::default().with_topics(topics.collect());
-        loop {
-            let postponed = self.send_reassignment(&request)?;
-            match postponed.first() {
-                // A recovered partition can be moved once its copy has been verified.
-                Some(_) if planned_on.is_none() && self.deadline.wait_for_next_poll() => {}
-                Some((topic, index)) if planned_on.is_none() => {
-                    return Err(Failure::NotInTime(format!(
-                        "{topic}-{index} is being recovered; timed out (--timeout), run the command again to continue"
-                    )));
-                }
-                _ => {
-                    let is_started = |one: &&Move| !postponed.contains(&(one.topic.clone(), one.index));
-                    return Ok(moves.iter().filter(is_started).collect());
-                }
-            }
-        }
+        self.send_reassignment(&request)
     }
 
     /// Returns the partitions whose result is REASSIGNMENT_IN_PROGRESS.
@@ -598,6 +601,17 @@ impl ClusterAdmin {
     }
 }
 
+fn warn_of_shared_racks(view: &View) {
+    let names = Vec::from_iter(plan::exposed_to_a_rack(view).map(Partition::name));
+    if let Some(first) = names.first() {
+        print_warning(&format!(
+            "{} partition(s), such as {first}, have at least half of their replicas in one rack; make sure that the nodes of the \
+             other racks have disk space, and run: cluster rebalance",
+            names.len()
+        ));
+    }
+}
+
 fn check_node_exists(view: &View, node: i32) -> Result<(), Failure> {
     match view.nodes.contains_key(&node) {
         true => Ok(()),
@@ -619,25 +633,6 @@ fn check_no_target_is_drained(view: &View, moves: &[Move]) -> Result<(), Failure
             "node {node} was drained after the remaining moves were planned: run the command again to continue"
         ))),
     }
-}
-
-fn drain_plan(view: &View, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
-    let drain = plan::drain(view, node, shrink);
-    if !drain.stuck.is_empty() {
-        let (count, examples) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
-        return Err(Failure::Refused(format!(
-            "no other node can take this node's replicas of {count} partition(s) ({examples}): add a node \
-             first (cluster add), or lower their replication factor (--shrink; not possible for a \
-             partition with a single replica)"
-        )));
-    }
-    Ok(drain.moves)
-}
-
-fn is_reassignment_complete(view: &View, reassignment: &Move) -> bool {
-    let partition = view.partition(&reassignment.topic, reassignment.index);
-    partition
-        .is_none_or(|partition| !partition.is_reassigning() && partition.replicas == reassignment.replicas)
 }
 
 fn plan_outcome(view: &View, moves: &[Move]) -> Outcome {
