@@ -191,6 +191,7 @@ fn commands_wait_for_a_running_copy() {
             let (code, text) = run_cli(&bootstrap, &format!("cluster {command} --timeout 1"));
             assert_eq!(code, 1, "{text}");
             text.contains("reassignments are still running")
+                || text.contains("0 of 1 partition(s) moved, 1 in progress")
         });
     }
     assert!(is_copying(&cluster) && cluster.run_command("cluster status").contains("up, draining"));

@@ -28,6 +28,7 @@ const ALL_VOTE_MAX: usize = 3;
 
 /// Time after which an absent voter is replaced. It can be short, because an observer already has the log.
 const DEAD_AFTER_MS: u64 = 10_000;
+const DEAD_AFTER_ELECTION_TIMEOUTS: u64 = 10;
 
 /// The time since which each member has been absent, as the active controller sees it.
 pub(super) type Absences = BTreeMap<PeerId, u64>;
@@ -91,8 +92,10 @@ impl ControllerHost {
 
     /// Describes the members of the Raft configuration. Empty unless this node leads.
     fn quorum_members(&self, context: &ShardContext) -> Vec<Member<'_>> {
-        let (assigned, dead_after_ms) =
-            (self.state.metadata_replicas(), context.limits.timing.scaled(DEAD_AFTER_MS));
+        let (assigned, dead_after_ms) = (
+            self.state.metadata_replicas(),
+            DEAD_AFTER_MS.max(DEAD_AFTER_ELECTION_TIMEOUTS * context.limits.timing.election_timeout_ms),
+        );
         let own_peer = context.driver.state(GROUP).map(|state| state.peer);
         let members = context.driver.progress(GROUP).into_iter().map(|member| {
             let replica = assigned.replicas.iter().find(|replica| replica.peer == member.peer);
@@ -191,7 +194,11 @@ impl ControllerHost {
 
     /// Warns if the metadata quorum would not survive the loss of one more node or rack. Only its leader reports that.
     pub(crate) fn add_quorum_risk(&self, context: &ShardContext, conditions: &mut Conditions) {
-        let members = self.quorum_members(context);
+        let mut members = self.quorum_members(context);
+        // Until it is replaced, a voter that may be restarting is as absent as a dead one.
+        for member in members.iter_mut().filter(|member| context.snapshot.fenced.contains(&member.node)) {
+            member.presence = Presence::Dead;
+        }
         let voters = Vec::from_iter(members.iter().filter(|member| member.is_voter));
         let is_changing = context.driver.is_joint(GROUP)
             || !self.state.metadata_replicas().is_complete()

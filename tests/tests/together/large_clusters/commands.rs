@@ -20,10 +20,10 @@ fn a_failed_search_by_time_does_not_reset_a_group_to_the_end() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn an_earlier_plan_moves_no_replica_to_a_node_that_was_drained_meanwhile() {
+fn a_drain_that_waits_delays_no_other_partition_and_undoes_no_later_drain() {
     let _machine = lock::machine_shared();
     let mut cluster = start("outdated-plan");
-    // The first batch of 50 moves cannot end while node 2 is down. The second has moves to node 5.
+    // This partition cannot move while node 2 is down. The others are more than a command moves at a time.
     cluster.create_on_nodes("first", &[&[1, 2]], &[]);
     cluster.create_on_nodes("t", &[[1].as_slice(); 55], &[]);
     cluster.kill(2);
@@ -35,11 +35,12 @@ fn an_earlier_plan_moves_no_replica_to_a_node_that_was_drained_meanwhile() {
     drain.args(["cluster", "drain", "1", "-b", &cluster.address(1)]);
     let _drain = Process::start("drain", &mut drain, &log).unwrap();
     let has_printed = |text: &str| fs::read_to_string(&log).unwrap().contains(text);
-    cluster.wait("one move of the first batch is left", FORMATION_TIMEOUT, |_| has_printed("49 of 56"));
-    cluster.run_command("cluster drain 5");
+    cluster.wait("one move is left", FORMATION_TIMEOUT, |_| has_printed("55 of 56"));
+    // The waiting move may lead to this node.
+    _ = cluster.try_command("cluster drain 5 --timeout 5");
     cluster.restart(2);
-    cluster.wait("the first drain stops", FORMATION_TIMEOUT, |_| has_printed("node 5 was drained"));
-    cluster.run_command("cluster drain 1");
+    cluster.run_command("cluster drain 5");
+    cluster.wait("the first drain ends", FORMATION_TIMEOUT, |_| has_printed("node 1 is drained"));
     assert!(cluster.view(3).unwrap().topics["t"].values().all(|partition| !partition.replicas.contains(&5)));
 }
 

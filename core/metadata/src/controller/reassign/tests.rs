@@ -345,3 +345,19 @@ fn a_failed_reassignment_keeps_its_first_top_level_error() {
     response.fail(ResponseError::RequestTimedOut);
     assert_eq!(response.error_code, 41, "the first error is kept");
 }
+
+#[test]
+fn only_an_operator_gives_a_draining_node_a_replica() {
+    let mut fixture = new_fixture();
+    let mark = AlterPartitionReassignmentsRequest::default()
+        .with_unknown_tagged_field(tags::DRAINING, tags::encode_draining_flag(4, true));
+    let plan = fixture.plan(|controller, context| controller.plan_reassignments(&mark, context));
+    fixture.commit(plan);
+    let by_operator = reassignment_request("t", 0, Some(&[1, 2, 4]));
+    let mut by_command = by_operator.clone();
+    by_command.topics[0].partitions[0].unknown_tagged_fields.insert(tags::PLANNED_FACTOR, vec![0, 3].into());
+    assert_eq!(alter(&mut fixture, &by_command).0, ResponseError::ReassignmentInProgress.code());
+    assert!(fixture.state.draining().contains(&NodeId(4)));
+    assert_eq!(alter(&mut fixture, &by_operator), (0, None));
+    assert!(fixture.state.draining().is_empty());
+}
