@@ -328,7 +328,8 @@ impl Shard {
         );
         for (group, partition) in &mut context.partitions {
             let is_leader = matches!(context.driver.leadership(*group), Some(Leadership::Leader { .. }));
-            let is_moving = context.snapshot.balancer.marks.contains_key(&partition.key());
+            let view = context.snapshot.partition(&partition.name.topic_id, partition.name.index);
+            let is_moving = view.is_some_and(|view| view.is_reassigning());
             report.add(partition, is_leader, is_moving);
         }
         context.reply(call, Reply::Load(report.finish()));

@@ -130,6 +130,7 @@ fn fresh_seeds_of_lasting_losses() {
 #[ignore = "a measurement"]
 #[expect(clippy::print_stderr, reason = "prints the measurement")]
 fn on_demand_a_hundred_nodes() {
+    enable_logs();
     let report = run(&RunPlan { nodes: 100, ..RunPlan::lasting_losses(1) })
         .unwrap_or_else(|reason| panic!("{reason}"));
     eprintln!("{report:?}");

@@ -482,15 +482,15 @@ fn planted_bugs_of_the_balancer_are_found() {
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_large_clusters_are_found() {
     for (bug, first) in [
-        (InternalBug::PeerIdInherited, 43),
-        (InternalBug::CancelledCopyCounts, 43),
-        (InternalBug::EarlyTakeover, 4),
-        (InternalBug::LogStartsNotCompared, 32),
+        (InternalBug::PeerIdInherited, 124),
+        (InternalBug::CancelledCopyCounts, 69),
+        (InternalBug::EarlyTakeover, 5),
+        (InternalBug::LogStartsNotCompared, 34),
     ] {
         assert_planted_bug_is_detected(PlantedBug::Internal(bug), first, RunPlan::large);
     }
     let bug = PlantedBug::Internal(InternalBug::PauseIgnored);
-    assert_planted_bug_is_detected(bug, 32, RunPlan::mistaken_for_dead);
+    assert_planted_bug_is_detected(bug, 37, RunPlan::mistaken_for_dead);
     let bug = PlantedBug::Internal(InternalBug::OutdatedSettingsApplied);
     assert_planted_bug_is_detected(bug, 1, RunPlan::lifted_retention);
     let bug = PlantedBug::Internal(InternalBug::CompletionUnconfirmed);

@@ -57,8 +57,10 @@ impl<'a> Tolerance<'a> {
 /// Returns the members that should vote, or `None` if the voters must stay as they are for now.
 pub(super) fn choose_voters(members: &[Member<'_>]) -> Option<BTreeSet<PeerId>> {
     let voters = || members.iter().filter(|member| member.is_voter);
-    // It is not known yet which voters the choice may count on.
-    if voters().any(|voter| voter.presence == Presence::Absent) && !voters().any(|voter| voter.is_leaving) {
+    // A voter that may be restarting is replaced only together with one that must be.
+    if voters().any(|voter| voter.presence == Presence::Absent)
+        && !voters().any(|voter| voter.is_leaving || voter.presence == Presence::Dead)
+    {
         return None;
     }
     let has_majority_up = |chosen: &Vec<&Member<'_>>| {
@@ -124,6 +126,7 @@ mod tests {
             ("-V -V -v -v -V", &[1, 2, 5]),
             ("-V -V -v -o", &[1, 2, 3]),
             ("-V -V -? -V -V -O", &[]),
+            ("-V -v -? -V -V -O -O", &[1, 4, 5, 6, 7]),
             ("-L -V -V -V -V", &[2, 3, 4]),
             ("-V -V -L -o -o", &[]),
             ("-V -O -O -o -o -o", &[1, 2, 3]),

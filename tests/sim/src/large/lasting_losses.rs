@@ -9,7 +9,7 @@ use chronik_wal::types::{NodeId, RaftGroupId};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::{Stage, partitions};
+use super::{RACKS, Stage, partitions};
 use crate::setup::node_id;
 use crate::world::World;
 
@@ -34,6 +34,8 @@ pub(super) struct Loss {
 impl World {
     pub(super) fn lose_controllers(&mut self, snapshot: &Snapshot) -> Result<(), String> {
         let now_us = self.now_us();
+        // A very large cluster is slow to simulate.
+        let loss_count = if self.plan.nodes > RACKS.len() { 1 } else { LOSS_COUNT };
         self.balancer_step()?;
         self.measure_failover();
         if let Some(loss) = self.large.loss {
@@ -46,7 +48,7 @@ impl World {
             if self.rng.random_bool(0.005) {
                 self.move_onto(snapshot, node_id(loss.node));
             }
-            if now_us < loss.at_us + LOSS_INTERVAL_US || self.large.affected.len() == LOSS_COUNT {
+            if now_us < loss.at_us + LOSS_INTERVAL_US || self.large.affected.len() == loss_count {
                 return Ok(());
             }
         }
@@ -57,7 +59,7 @@ impl World {
         self.large.affected.insert(node);
         self.switch_off(node);
         self.large.loss = Some(Loss { node, at_us: now_us, is_over: false });
-        let is_last = self.large.affected.len() == LOSS_COUNT;
+        let is_last = self.large.affected.len() == loss_count;
         self.large.stage = Stage::Work(now_us + LAST_LOSS_US + if is_last { 0 } else { LOSS_INTERVAL_US });
         Ok(())
     }

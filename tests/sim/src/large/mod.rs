@@ -171,6 +171,8 @@ impl RunPlan {
             nodes: 7 + (seed % 3) as usize,
             joining_nodes: 0,
             has_lasting_losses: true,
+            // A node on a full disk can neither vote nor publish the new controller.
+            disk_faults: false,
             ..Self::large(seed)
         };
         Self { network_partitions: false, has_congestion: false, ..plan }

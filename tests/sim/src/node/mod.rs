@@ -259,7 +259,8 @@ impl Node {
             limits,
             planted_bug: plan.planted_bug,
             shards: Vec::new(),
-            initial_nodes: plan.initial_nodes(),
+            // Further nodes join, because a formation exchanges the states of all founders with all others.
+            initial_nodes: plan.initial_nodes().min(super::large::RACKS.len()),
             has_authorizer: plan.acls,
             has_groups: plan.groups,
             is_leader_rebalance_enabled: plan.has_leader_rebalance,

@@ -129,6 +129,24 @@ fn a_stuck_move_is_shown_with_its_cause_and_delays_no_other() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
+fn a_throttled_move_of_an_operator_shows_its_bytes_and_its_rate() {
+    let _machine = lock::machine_shared();
+    let options = options(4, &[]).kafka("leader.replication.throttled.rate", "200000");
+    let mut cluster = Cluster::start_with("slow-move", options);
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[("leader.replication.throttled.replicas", "*")]);
+    cluster.fill("t", 0, 1_000, 20_000);
+    cluster.reassign("t", &[1, 2, 4]);
+    cluster.wait("the status shows a part of the bytes, and a rate", FORMATION_TIMEOUT, |cluster| {
+        let one = status(cluster)["reassignments"][0].take();
+        let [copied, all, rate] =
+            ["copied_bytes", "bytes", "bytes_per_second"].map(|field| one[field].as_u64());
+        Some(0) < copied && copied < all && rate > Some(0) && one["waits_for"] == "a replication throttle"
+    });
+    assert!(cluster.run_command("cluster health").starts_with("healthy"));
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_quorum_is_recovered_on_an_observer_and_every_partition_keeps_its_records() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("lost-voters", options(7, &[]));

@@ -14,7 +14,7 @@ use crate::cluster::layout::ShardLayout;
 use crate::cluster::mover::Mover;
 use crate::cluster::plan::{self, Move};
 use crate::cluster::view::{Partition, View};
-use crate::cluster::{Failure, Outcome};
+use crate::cluster::{Failure, Outcome, print_warning};
 
 /// A plan is used for this many times as long as it took, which bounds the cost of planning in a large cluster.
 const PLAN_LIFETIME_FACTOR: u32 = 3;
@@ -39,6 +39,11 @@ impl ClusterAdmin {
             true => format!("remove it with: cluster remove {node}"),
             false => "it is already unregistered".to_owned(),
         };
+        for (id, _) in view.nodes.iter().filter(|(id, known)| **id != node && !known.is_up) {
+            let effect =
+                if shrink { ", so --shrink may lower replication factors that it could keep" } else { "" };
+            print_warning(&format!("node {id} is down, and gets no new replicas{effect}"));
+        }
         let (mut mover, mut plan) = (Mover::new(), self.plan_drain(&view, node, shrink));
         if plan.is_hopeless(&view, node) {
             return Err(stuck_error(&plan.stuck, None));
