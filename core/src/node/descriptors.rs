@@ -9,6 +9,8 @@
 
 use chronik_core_web::http;
 
+use crate::runtime::peer_connections_max;
+
 /// Descriptors that a node needs apart from its shards: standard streams, lock, listeners, signals, and the
 /// admin endpoint with its least number of connections.
 const NODE_DESCRIPTORS: usize = 64;
@@ -21,8 +23,6 @@ const FILES_MIN: usize = 32;
 const FILES_MAX: usize = 8_192;
 /// Minimum number of client connections that the limit must allow for the node to start.
 const CONNECTIONS_MIN: usize = 64;
-/// Number of inbound peer connections from which they get a sixteenth of the limit, instead of an eighth.
-const PEER_CONNECTIONS_AMPLE: usize = 4_096;
 
 /// The number of descriptors assigned to each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,11 +47,6 @@ pub struct TooFewDescriptors {
     limit: usize,
     shards: u16,
     needed: usize,
-}
-
-/// Returns the number of inbound peer connections that an open file limit allows. Each shard of each other node opens one.
-pub(crate) fn peer_connections_max(limit: usize) -> usize {
-    (limit / 8).min(PEER_CONNECTIONS_AMPLE).max(limit / 16)
 }
 
 impl DescriptorBudget {

@@ -21,3 +21,11 @@ mod wal_writer;
 /// Advice for the operator when the process runs out of file descriptors.
 pub(crate) const DESCRIPTORS_REMEDY: &str = "raise the open file limit (`ulimit -n`, LimitNOFILE= in the unit file; fs.file-max is the system-wide \
      limit)";
+
+/// Number of inbound peer connections from which they get a sixteenth of the limit, instead of an eighth.
+const PEER_CONNECTIONS_AMPLE: usize = 4_096;
+
+/// Returns the number of inbound peer connections that an open file limit allows. Each shard of each other node opens one.
+pub(crate) fn peer_connections_max(limit: usize) -> usize {
+    (limit / 8).min(PEER_CONNECTIONS_AMPLE).max(limit / 16)
+}
