@@ -27,7 +27,7 @@ use chronik_core_balancer_plan::Reason;
 use chronik_core_balancer_plan::status::Status;
 pub use chronik_core_balancer_plan::status::{MoveProgress, Request};
 use chronik_core_health::{Conditions, Kind};
-use chronik_core_metadata::balancer::PlacementHints;
+use chronik_core_metadata::balancer::{PartitionKey, PlacementHints};
 use chronik_core_metadata::requests::ControllerRequest;
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_shard::message::Request as ShardRequest;
@@ -82,6 +82,8 @@ pub struct Balancer {
     logged_problems: Vec<String>,
     /// The newest replica when no reassignment of an operator was running.
     settled_peer: Option<PeerId>,
+    /// The target nodes of the moves that the balancer has started since then.
+    own_targets: BTreeMap<PartitionKey, Vec<NodeId>>,
 }
 
 impl Balancer {
@@ -170,7 +172,7 @@ impl Balancer {
         }
         (self.samples_since_plan, self.is_plan_requested, self.plan_count) = (0, false, self.plan_count + 1);
         let mut model = Model::new(snapshot, &self.meter, &self.nodes, &self.moves, now_ms);
-        model.protect_reassigned(&mut self.settled_peer);
+        model.protect_reassigned(&mut self.settled_peer, &mut self.own_targets);
         let plan = model.plan(self.plan_count);
         let (first_reason, queued) =
             (plan.steps.first().map(|step| step.shown.reason), self.moves.most_important_queued());
@@ -247,6 +249,7 @@ impl Balancer {
         });
         self.paused = paused;
         let (mut change, elections) = self.moves.advance(snapshot, &self.meter, &self.nodes, now_ms, wall_ms);
+        self.own_targets.extend(change.starts.iter().map(|(key, [_, target], _)| (*key, target.clone())));
         change.hints = self.plan.hints.clone();
         // The controller forgets the hints when it is elected again.
         let has_news = change.hints != self.sent_hints.0

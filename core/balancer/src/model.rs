@@ -84,8 +84,12 @@ impl<'a> Model<'a> {
     }
 
     /// An operator's tool may verify a whole batch of reassignments when the last one ends. Until then, the partitions
-    /// that have got replicas after `settled_peer` stay where they are.
-    pub(crate) fn protect_reassigned(&mut self, settled_peer: &mut Option<PeerId>) {
+    /// that have got replicas after `settled_peer` stay where they are, unless the balancer has moved them there.
+    pub(crate) fn protect_reassigned(
+        &mut self,
+        settled_peer: &mut Option<PeerId>,
+        own_targets: &mut BTreeMap<PartitionKey, Vec<NodeId>>,
+    ) {
         let views = || {
             self.names
                 .iter()
@@ -97,9 +101,14 @@ impl<'a> Model<'a> {
                 .all(|(key, view)| !view.is_reassigning() || self.snapshot.balancer.marks.contains_key(&key))
         {
             *settled_peer = views().filter_map(|(_, view)| newest(view)).max();
+            own_targets.clear();
         }
-        for (partition, (_, view)) in self.cluster.partitions.iter_mut().zip(views()) {
-            if partition.mobility == Mobility::Free && newest(view) > *settled_peer {
+        own_targets.retain(|key, _| self.snapshot.partition(&key.0, key.1).is_some());
+        for (partition, (key, view)) in self.cluster.partitions.iter_mut().zip(views()) {
+            let is_own = own_targets
+                .get(&key)
+                .is_some_and(|target| view.target().iter().all(|replica| target.contains(&replica.node)));
+            if partition.mobility == Mobility::Free && newest(view) > *settled_peer && !is_own {
                 partition.mobility = Mobility::Urgent;
             }
         }

@@ -104,7 +104,7 @@ impl Model<'_> {
                     "their leaders do not report their sizes, so check those nodes"
                 }
                 _ if partition.mobility == Mobility::Pinned => "a reassignment or a drain comes first",
-                _ => "no other healthy node has space, so add one",
+                _ => "no other healthy node with free disk space can take them, so add one",
             };
             let names = causes.entry(cause).or_default();
             names.extend((names.len() < 5).then(|| format!("{}-{index}", topic.name)));

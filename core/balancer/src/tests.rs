@@ -333,6 +333,27 @@ fn a_lost_rack_is_rebuilt_and_spread_again_when_it_returns() {
 }
 
 #[test]
+fn a_move_of_an_operator_does_not_keep_rebuilt_partitions_from_their_rack() {
+    let mut fixture = fixture_with_racks();
+    let (id, peer) = (Uuid::from_u128(8), fixture.state.next_ids().1);
+    let replica = |node, offset| vec![Replica { node: NodeId(node), peer: PeerId(peer.0 + offset) }];
+    let partitions =
+        vec![PartitionAssignment { group: RaftGroupId(7), replicas: replica(1, 0), first_leader: None }];
+    fixture.apply(&Command::CreateTopic {
+        id,
+        name: "other".into(),
+        configs: Default::default(),
+        partitions,
+    });
+    fixture.apply(&Command::PlaceReplicas { id, partition: 0, replicas: replica(2, 1) });
+    for (is_reachable, replica_count) in [(false, 0), (true, 6)] {
+        [3, 6].into_iter().for_each(|node| fixture.builder.set_broker_reachable(NodeId(node), is_reachable));
+        fixture.run(300);
+        assert_eq!(fixture.replicas_on(3) + fixture.replicas_on(6), replica_count);
+    }
+}
+
+#[test]
 fn dead_nodes_in_two_racks_stop_the_rebuilds_and_are_reported() {
     let mut fixture = fixture_with_racks();
     [2, 3].into_iter().for_each(|node| fixture.builder.set_broker_reachable(NodeId(node), false));
