@@ -38,6 +38,8 @@ pub(super) struct Mover {
     /// The number of moves that have ended, and how many of those the command has started itself.
     ended_count: usize,
     moved_count: usize,
+    /// Whether a move has ended with other replicas than it was started for.
+    pub(super) was_overruled: bool,
 }
 
 impl Mover {
@@ -49,6 +51,7 @@ impl Mover {
             printed_count: None,
             ended_count: 0,
             moved_count: 0,
+            was_overruled: false,
         }
     }
 
@@ -100,6 +103,7 @@ impl Mover {
                 return true;
             }
             self.ended_count += 1;
+            self.was_overruled |= target != one.replicas;
             self.moved_count += usize::from(one.is_own && !is_unchanged);
             false
         });

@@ -49,11 +49,18 @@ impl ClusterAdmin {
             return Err(stuck_error(&plan.stuck, None));
         }
         self.mark_draining(node, true)?;
-        let mut is_plan_new = true;
+        let (mut is_plan_new, mut may_mark_again) = (true, true);
         loop {
             let view = self.read_view_of_all_replicas_on(node)?;
             mover.observe(&view);
             if view.leader_and_replica_counts(node).1 == 0 {
+                // `cluster add` may have cleared the mark. An older controller knows none.
+                if view.nodes.get(&node).is_some_and(|known| !known.is_draining)
+                    && std::mem::take(&mut may_mark_again)
+                {
+                    self.mark_draining(node, true)?;
+                    continue;
+                }
                 mover.report(0, Vec::new);
                 warn_of_shared_racks(&view);
                 break;

@@ -51,12 +51,20 @@ pub(crate) struct ClusterAdmin {
     allowances: BTreeMap<i32, u64>,
     /// The nodes of which the output has said that they get no replicas.
     named_nodes: BTreeSet<i32>,
+    /// Whether something else has replaced one of the moves.
+    was_overruled: bool,
 }
 
 impl ClusterAdmin {
     /// Creates a change that uses `client` and times out at `deadline`.
     pub(crate) fn new(client: Client, deadline: Deadline) -> Self {
-        Self { client, deadline, allowances: BTreeMap::new(), named_nodes: BTreeSet::new() }
+        Self {
+            client,
+            deadline,
+            allowances: BTreeMap::new(),
+            named_nodes: BTreeSet::new(),
+            was_overruled: false,
+        }
     }
 
     fn request_timeout_ms(&self) -> i32 {
@@ -138,13 +146,35 @@ impl ClusterAdmin {
         plan::rebalance_shards(&view, &layout)
     }
 
+    /// Returns whether nothing is left to move, and warns if that is only for lack of disk space.
+    fn explain_imbalance(&mut self, view: &View) -> bool {
+        warn_of_shared_racks(view);
+        let (view, mut layout) = self.planning_input(view, None);
+        if !plan::rebalance_shards(&view, &layout).is_empty() {
+            return false;
+        }
+        layout.disks.clear();
+        let mut nodes = BTreeSet::new();
+        for one in plan::rebalance_shards(&view, &layout) {
+            let replicas = view.partition(&one.topic, one.index).map(Partition::target).unwrap_or_default();
+            nodes.extend(one.replicas.into_iter().filter(|node| !replicas.contains(node)));
+        }
+        if !nodes.is_empty() {
+            print_warning(&format!(
+                "the replicas stay uneven, because the disks of node(s) {:?} are too full for more",
+                Vec::from_iter(nodes)
+            ));
+        }
+        true
+    }
+
     /// `cluster rebalance`.
     pub(super) fn rebalance(&mut self, dry_run: bool) -> Result<Outcome, Failure> {
         let view = self.read_view()?;
         let moves = self.rebalance_plan(&view);
         if dry_run {
             if moves.is_empty() {
-                warn_of_shared_racks(&view);
+                self.explain_imbalance(&view);
             }
             return Ok(plan_outcome(&view, &moves));
         }
@@ -372,7 +402,10 @@ impl ClusterAdmin {
         let running = BTreeSet::from_iter(planned_on.reassigning().map(Partition::name));
         let view =
             self.wait_for_reassignments(|one| one.is_reassigning() && running.contains(&one.name()))?;
-        warn_of_shared_racks(&view);
+        if !self.explain_imbalance(&view) && self.was_overruled {
+            let reason = "other reassignments have replaced some of the moves, and the cluster is not balanced: run the command again";
+            return Err(Failure::Refused(reason.to_owned()));
+        }
         let offline_count = view.offline().count();
         if offline_count > 0 {
             print_warning(&format!("{offline_count} partition(s) have no leader; `cluster health` says why"));
@@ -422,6 +455,7 @@ impl ClusterAdmin {
                 false => self.wait_for_moves(&mut mover, waiting.len(), &view)?,
             }
         }
+        self.was_overruled |= mover.was_overruled;
         Ok(mover.moved_count())
     }
 

@@ -98,7 +98,7 @@ fn state(node: &Node, replica_count: usize) -> String {
 fn quorum_role(view: &View, id: i32, node: &Node) -> String {
     match &node.member {
         Some(_) if view.controller == Some(id) => "leader".to_owned(),
-        Some(member) if member.is_voter && member.lag == 0 => "voter".to_owned(),
+        Some(member) if member.is_voter && (member.lag == 0 || !node.is_up) => "voter".to_owned(),
         Some(member) if member.is_voter => format!("voter, lag {}", member.lag),
         Some(member) if view.has_joined_quorum(id) && member.lag == 0 || !node.is_up => "observer".to_owned(),
         Some(member) if view.has_joined_quorum(id) => format!("observer, lag {}", member.lag),
