@@ -7,7 +7,7 @@ use chronik_core_registry::Registry;
 
 use crate::metadata::mirror::Phase;
 use crate::metadata::snapshot::Snapshot;
-use crate::node::descriptors::peer_connections_max;
+use crate::runtime::peer_connections_max;
 use crate::shard::TieringStats;
 use crate::shard::report::Totals;
 

@@ -214,9 +214,10 @@ impl ControllerHost {
                 format!("any one of the nodes {live}"),
                 "start or replace the nodes that are down, or add nodes",
             ),
-            Tolerance { needed_rack: Some(rack), .. } if has_racks => {
-                (format!("rack {rack}"), "run nodes in at least three racks")
-            }
+            Tolerance { needed_rack: Some(rack), .. } if has_racks => (
+                format!("rack {rack}"),
+                "start the nodes that are down, or add nodes until three racks have some",
+            ),
             _ => return,
         };
         if self.has_older_node() && members.len() > ALL_VOTE_MAX {

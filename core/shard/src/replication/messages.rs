@@ -66,6 +66,9 @@ impl Replication {
         }
         context.on_follower_response(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
+        if group == RaftGroupId::METADATA {
+            detect_second_controller(context, from, &message);
+        }
         let snapshot_index = message.has_snapshot().then(|| message.get_snapshot().get_metadata().index);
         let corrupt = context.corrupt.get_mut(&group).map(|corrupt| &mut corrupt.leader_contact);
         if let Some(leader) = corrupt.or_else(|| context.lost_files.get_mut(&group)?.leader_contact.as_mut())
@@ -328,6 +331,19 @@ fn try_register_sender(context: &mut ShardContext, group: RaftGroupId, peer: Pee
 /// (core/docs/safety.md, rule 8).
 pub(crate) fn replaced_replicas(assigned: &[Replica]) -> Vec<PeerId> {
     assigned.iter().filter(|one| is_replaced(**one, assigned)).map(|replica| replica.peer).collect()
+}
+
+/// Two leaders in one term mean that `cluster recover-quorum` was confirmed on both nodes. The one with the higher id gives up.
+fn detect_second_controller(context: &mut ShardContext, from: NodeId, message: &Message) {
+    use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot};
+    let is_rival = matches!(message.get_msg_type(), MsgAppend | MsgHeartbeat | MsgSnapshot)
+        && context.leader_term(RaftGroupId::METADATA).is_ok_and(|term| term.0 == message.term);
+    if is_rival && from < context.node {
+        context.outputs.outdated.get_or_insert(format!(
+            "node {from} is an active controller too, because `cluster recover-quorum` was confirmed on both nodes: keep this \
+             data directory, and start this node, and any other that has followed it, on an empty one"
+        ));
+    }
 }
 
 /// Marks the data directory as outdated if the metadata quorum was recovered without changes that this node has applied. Their ids are reused, and

@@ -147,6 +147,26 @@ fn a_throttled_move_of_an_operator_shows_its_bytes_and_its_rate() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
+fn a_quorum_that_is_recovered_on_two_nodes_keeps_one_controller() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("two-recoveries", options(3, &[]));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.ids().into_iter().for_each(|node| cluster.pause(node));
+    cluster.ids().into_iter().for_each(|node| cluster.kill(node));
+    cluster.allow_in_log("is an active controller too");
+    for node in [1, 2] {
+        cluster.run_command(&format!(
+            "cluster recover-quorum --unsafe --yes --data-dir {}",
+            cluster.data_dir(node).display()
+        ));
+        cluster.spawn(node);
+    }
+    eventually("the second controller exits", FORMATION_TIMEOUT, || cluster.has_exited(2));
+    cluster.run_command("topic create t --replicas 1");
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn the_quorum_is_recovered_on_an_observer_and_every_partition_keeps_its_records() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("lost-voters", options(7, &[]));
