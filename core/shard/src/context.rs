@@ -257,10 +257,10 @@ impl ShardContext {
 
     /// Returns whether this node reaches a majority of the voters, none of which reaches more nodes than it does.
     fn is_well_connected(&self) -> bool {
-        let is_heard = |node| {
+        let is_responsive = |node| {
             node == self.node || self.nodes_up.contains(&node) && !self.health.silent_nodes.contains(&node)
         };
-        self.snapshot.is_majority_of_voters(is_heard) && self.health.of(self.node).impairment.is_none()
+        self.snapshot.is_majority_of_voters(is_responsive) && self.health.of(self.node).impairment.is_none()
     }
 
     /// Returns the leader according to Raft or the metadata snapshot, or `None` if the last known leader is

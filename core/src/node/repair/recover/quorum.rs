@@ -45,8 +45,8 @@ impl<'a> QuorumRecovery<'a> {
         };
         let unusable = |reason: &str| RepairError::MetadataLost(format!("{reason}; use another node"));
         // A new WAL would hide the corruption of an old one, and its replicas would vote again.
-        let is_damaged = repair.wals.iter().any(|wal| !wal.damage.is_empty());
-        if prefix.corruption.is_some() || is_damaged {
+        let has_corrupt_wal = repair.wals.iter().any(|wal| !wal.damage.is_empty());
+        if prefix.corruption.is_some() || has_corrupt_wal {
             return Err(unusable("this node's WAL or metadata log is corrupt"));
         }
         if crate::node::outdated::check(disk, data_dir).is_err() {
