@@ -1,4 +1,4 @@
-//! Follows every reassignment, whoever has started it: its bytes, its rate, its age and what it waits for. Pure.
+//! Tracks the bytes, rate, age and wait reason of every reassignment, including those of commands and admin clients. Pure.
 //!
 //! Invariant: a reassignment that makes no progress becomes a health condition with its cause and remedy.
 

@@ -34,7 +34,7 @@ pub struct Status {
     pub running: Vec<PartitionMove>,
     /// The last moves that have ended, the newest first.
     pub recent: Vec<EndedMove>,
-    /// The number of running reassignments, whoever has started them.
+    /// The number of running reassignments, including those of commands and admin clients.
     pub reassignment_count: usize,
     /// The first of them: those that are held up, and then the oldest.
     pub reassignments: Vec<MoveProgress>,

@@ -74,7 +74,7 @@ pub(super) fn choose_voters(members: &[Member<'_>]) -> Option<BTreeSet<PeerId>> 
     Some(best.into_iter().map(|voter| voter.peer).collect())
 }
 
-/// Picks members from the racks in turn, the present voters first. Returns `None` if there are too few.
+/// Picks members round-robin across racks, and prefers the current voters. Returns `None` if there are too few.
 fn spread<'m, 'a>(members: &'m [Member<'a>], count: usize) -> Option<Vec<&'m Member<'a>>> {
     let may_vote = |one: &&Member<'_>| !one.is_leaving && (one.is_voter || one.presence == Presence::Up);
     let (mut candidates, mut chosen) = (Vec::from_iter(members.iter().filter(may_vote)), Vec::new());

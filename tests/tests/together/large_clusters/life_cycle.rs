@@ -9,7 +9,7 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Node 1 is in the first rack, and so on in turn.
+/// Nodes are assigned to racks round-robin, starting with node 1 in the first rack.
 fn options(node_count: usize, racks: &[&str]) -> Options {
     let racks = (1..=9).zip(racks.iter().cycle().map(|rack| (*rack).to_owned())).collect();
     let options = Options { racks, consoles: true, ..Options::default() }.shards(&vec![5; node_count]);
