@@ -113,7 +113,7 @@ impl ConnectionSettings {
     #[doc(hidden)]
     #[must_use]
     pub fn with_deadline(self, deadline: Deadline) -> Self {
-        self.with_cutoff_after(deadline.time_left() + GRACE_TIME)
+        Self { cutoff: Some(Deadline::after(deadline.time_left() + GRACE_TIME)), ..self }
     }
 
     /// Returns the deadline that [`Self::with_deadline`] has set, or one that never comes. Internal.
@@ -121,10 +121,6 @@ impl ConnectionSettings {
     #[must_use]
     pub fn request_deadline(&self) -> Deadline {
         Deadline::after(self.cutoff.map_or(Duration::MAX, Deadline::time_left).saturating_sub(GRACE_TIME))
-    }
-
-    pub(crate) fn with_cutoff_after(self, time: Duration) -> Self {
-        Self { cutoff: Some(Deadline::after(time)), ..self }
     }
 
     /// Returns whether the connections have given up, as [`Self::with_deadline`] describes. Internal.

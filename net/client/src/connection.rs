@@ -68,13 +68,6 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Like [`Self::open`], but a silent node leaves half of the time until the cutoff for other nodes.
-    pub(crate) fn open_leaving_time(address: &str, access: &ConnectionSettings) -> io::Result<Self> {
-        let Some(time_left) = access.time_to_cutoff()? else { return Self::open(address, access) };
-        let connection = Self::open(address, &access.clone().with_cutoff_after(time_left / 2))?;
-        Ok(Self { access: access.clone(), ..connection })
-    }
-
     /// Connects and fetches the supported API versions.
     pub(crate) fn connect_and_negotiate(address: &str, access: &ConnectionSettings) -> io::Result<Self> {
         let channel = match &access.tunnel {

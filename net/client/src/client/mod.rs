@@ -4,6 +4,7 @@
 //! The client remembers every address it has learned, so the next request fails over when its node becomes
 //! unavailable. Any node can serve any request, and forwards changes to the active controller.
 
+mod attempts;
 #[doc(hidden)]
 pub mod current_node;
 
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use chronik_net_codec::ApiKey;
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
 
+use self::attempts::Attempts;
 use crate::Error;
 use crate::access::ConnectionSettings;
 use crate::connection::Connection;
@@ -100,8 +102,13 @@ impl Client {
                 sleep(RETRY_BACKOFF);
             }
             let mut denial_reason = None;
-            for address in self.ordered_addresses() {
-                match self.send_to_address(&address, api, request) {
+            for (address, connection) in self.connections() {
+                let response = connection.and_then(|mut connection| {
+                    let response = connection.send(api, request)?;
+                    self.connection = Some((address.clone(), connection));
+                    Ok(response)
+                });
+                match response {
                     Ok(Some(response)) => {
                         self.has_connected = true;
                         return Ok(Ok(response));
@@ -146,35 +153,15 @@ impl Client {
         Connection::open(address, access)?.send(api, request)
     }
 
-    fn ordered_addresses(&self) -> Vec<String> {
-        let current = self.connection.iter().map(|(address, _)| address.clone());
+    /// Takes the open connection, and follows it with new ones to the other nodes.
+    fn connections(&mut self) -> impl Iterator<Item = (String, io::Result<Connection>)> + use<> {
+        let current = self.connection.take();
         let others = self
             .addresses
             .iter()
-            .filter(|address| self.connection.as_ref().is_none_or(|(current, _)| current != *address));
-        current.chain(others.cloned()).collect()
-    }
-
-    fn send_to_address<A: Encodable + Message, B: Decodable>(
-        &mut self,
-        address: &str,
-        api: ApiKey,
-        request: &A,
-    ) -> io::Result<Option<B>> {
-        if self.connection.as_ref().is_none_or(|(current, _)| current != address) {
-            self.connection = None;
-            let connection = match self.addresses.last().is_some_and(|last| last.as_str() == address) {
-                true => Connection::open(address, &self.access)?,
-                false => Connection::open_leaving_time(address, &self.access)?,
-            };
-            self.connection = Some((address.to_owned(), connection));
-        }
-        let Some((_, connection)) = &mut self.connection else { return Ok(None) };
-        let response = connection.send(api, request);
-        if response.is_err() {
-            self.connection = None;
-        }
-        response
+            .filter(|other| current.as_ref().is_none_or(|(address, _)| address != *other));
+        let attempts = Attempts::new(others.cloned().collect(), self.access.clone());
+        current.map(|(address, connection)| (address, Ok(connection))).into_iter().chain(attempts)
     }
 }
 

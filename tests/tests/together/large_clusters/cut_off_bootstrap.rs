@@ -86,3 +86,26 @@ fn commands_do_not_name_a_leader_that_has_restarted_with_a_corrupt_replica() {
     let (code, output) = cluster.try_command("cluster move-leader t 0 2 --timeout 2");
     assert!(code == Some(1) && output.contains("timed out"), "{output}");
 }
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_silent_bootstrap_address_delays_no_command() {
+    let _machine = lock::machine_shared();
+    let cluster = Cluster::start_with("silent-bootstrap", Options::default().shards(&[1]));
+    let silent = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [first, second] = silent.each_ref().map(|listener| listener.local_addr().unwrap());
+    let bootstrap = format!("{first},{second},{}", cluster.address(1));
+    for arguments in [
+        "topic create t --replicas 1",
+        "topic describe t",
+        "cluster status",
+        "group list",
+        "cluster rebalance",
+    ] {
+        let started = std::time::Instant::now();
+        let mut command = Command::new(server_binary());
+        program::run(arguments, command.args(arguments.split(' ')).args(["--bootstrap", &bootstrap]));
+        // A client waits 35 s for a response.
+        assert!(started.elapsed() < Duration::from_secs(30), "{arguments}");
+    }
+}
