@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use chronik_core_balancer_plan::commands::Obstacle;
 use serde_json::json;
 
+use super::shrink::ShrinkWarnings;
 use super::{ClusterAdmin, check_node_exists, warn_of_shared_racks};
 use crate::cluster::layout::ShardLayout;
 use crate::cluster::mover::Mover;
-use crate::cluster::plan::{self, Move};
+use crate::cluster::plan::{self, Move, Obstacle};
 use crate::cluster::view::{Partition, View};
 use crate::cluster::{Failure, Outcome, print_warning};
 
@@ -40,15 +40,15 @@ impl ClusterAdmin {
             false => "it is already unregistered".to_owned(),
         };
         for (id, _) in view.nodes.iter().filter(|(id, known)| **id != node && !known.is_up) {
-            let effect =
-                if shrink { ", so --shrink may lower replication factors that it could keep" } else { "" };
-            print_warning(&format!("node {id} is down, and gets no new replicas{effect}"));
+            print_warning(&format!("node {id} is down, and gets no new replicas"));
         }
         let (mut mover, mut plan) = (Mover::new(), self.plan_drain(&view, node, shrink));
-        if plan.is_hopeless(&view, node) {
+        // The mark tells the drain of another absent node that this one will take no replica.
+        if plan.is_hopeless(&view, node) && !plan.awaits_absent_node() {
             return Err(stuck_error(&plan.stuck, None));
         }
         self.mark_draining(node, true)?;
+        let mut shrink_warnings = ShrinkWarnings::default();
         let (mut is_plan_new, mut may_mark_again) = (true, true);
         loop {
             let view = self.read_view_of_all_replicas_on(node)?;
@@ -82,6 +82,7 @@ impl ClusterAdmin {
                 continue;
             }
             let mut moves = plan.take_startable(&view, &mover, node);
+            shrink_warnings.print(&mut self.client, &view, &moves);
             let startable_count = moves.len();
             self.start_some(&mut mover, &mut moves, &view, (&view, true))?;
             let waiting_count =
@@ -108,9 +109,8 @@ impl ClusterAdmin {
     fn plan_drain(&mut self, view: &View, node: i32, shrink: bool) -> DrainPlan {
         let started_at = Instant::now();
         let (view, layout) = self.planning_input(view, Some(node));
-        // A node that only fails to respond is no reason to give up replicas.
-        let shrink = shrink && layout.silent_nodes(&view).all(|silent| silent == node);
-        let (mut moves, stuck) = plan::drain_with(&view, &layout, node, shrink);
+        let (mut moves, mut stuck) = plan::drain_with(&view, &layout, node, shrink);
+        stuck.extend(plan::withhold_avoidable_shrinks(&view, &layout, node, &mut moves));
         // Those that cannot progress come last.
         moves.sort_by_key(|one| {
             view.partition(&one.topic, one.index).is_some_and(|known| known.leader.is_none())
@@ -134,6 +134,10 @@ impl DrainPlan {
         !self.stuck.is_empty()
             && self.moves.is_empty()
             && !view.partitions.iter().any(|one| is_leaving(one, node))
+    }
+
+    fn awaits_absent_node(&self) -> bool {
+        self.stuck.iter().any(|(_, obstacle)| matches!(obstacle, Obstacle::AbsentNode(_)))
     }
 
     /// Takes the moves that may start, and drops those whose partitions have changed. Drains that run at once may not know of each
@@ -179,28 +183,27 @@ impl DrainPlan {
 
 /// `begun` has the node and the number of moved replicas, if the drain has changed anything.
 fn stuck_error(stuck: &[(String, Obstacle)], begun: Option<(i32, usize)>) -> Failure {
-    let causes = [
-        (
-            Obstacle::NoNode,
-            "no other node can take",
-            "add a node first (cluster add), or lower their replication factor (--shrink; not possible for a partition with a \
-             single replica)",
-        ),
-        (
-            Obstacle::NoSpace,
-            "no other node has the disk space for",
-            "free space on the other nodes, or add a node (cluster add)",
-        ),
-    ];
-    let describe = |(obstacle, cause, remedy)| {
-        let names =
-            Vec::from_iter(stuck.iter().filter(|(_, one)| *one == obstacle).map(|(name, _)| name.as_str()));
+    let mut names_by_obstacle: BTreeMap<Obstacle, Vec<&str>> = BTreeMap::new();
+    stuck.iter().for_each(|(name, obstacle)| names_by_obstacle.entry(*obstacle).or_default().push(name));
+    let causes = names_by_obstacle.into_iter().map(|(obstacle, names)| {
         let (count, examples) = (names.len(), names[..names.len().min(5)].join(", "));
-        (count > 0)
-            .then(|| format!("{cause} this node's replicas of {count} partition(s) ({examples}): {remedy}"))
-    };
+        let replicas = format!("this node's replicas of {count} partition(s) ({examples})");
+        match obstacle {
+            Obstacle::NoNode => format!(
+                "no other node can take {replicas}: add a node first (cluster add), or lower their replication factor (--shrink; \
+                 not possible for a partition with a single replica)"
+            ),
+            Obstacle::NoSpace => format!(
+                "no other node has the disk space for {replicas}: free space on the other nodes, or add a node (cluster add)"
+            ),
+            Obstacle::AbsentNode(id) => format!(
+                "node {id} could take {replicas}, but is down or impaired: bring it back, or drain it too if it is gone for good, and \
+                 then run this command again"
+            ),
+        }
+    });
     let state = begun.map(|(node, count)| {
         format!("{count} other replica(s) have moved, and node {node} stays marked as draining (undo that with: cluster add {node})")
     });
-    Failure::Refused(Vec::from_iter(causes.into_iter().filter_map(describe).chain(state)).join("; "))
+    Failure::Refused(Vec::from_iter(causes.chain(state)).join("; "))
 }

@@ -35,6 +35,7 @@ use super::view::{DESCRIBE_DENIED_MESSAGE, Partition, View};
 use super::{Failure, Outcome, print_warning};
 
 mod drain;
+mod shrink;
 
 /// Replication factor of internal topics, once the cluster has that many nodes.
 const INTERNAL_REPLICATION_FACTOR: usize = 3;

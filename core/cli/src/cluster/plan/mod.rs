@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use chronik_core_balancer_plan::Mobility;
-use chronik_core_balancer_plan::commands::{self, Obstacle};
+use chronik_core_balancer_plan::commands;
 
 use self::model::Model;
 use super::layout::ShardLayout;
@@ -40,6 +40,17 @@ pub struct Drain {
     pub stuck: Vec<String>,
 }
 
+/// Why a replica cannot leave its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Obstacle {
+    /// Every eligible node already has a replica of the partition.
+    NoNode,
+    /// None of the others has the disk space.
+    NoSpace,
+    /// This node could take it, but is down or impaired.
+    AbsentNode(i32),
+}
+
 /// Returns the nodes that are up and not draining.
 pub(super) fn serving_nodes(view: &View) -> BTreeSet<i32> {
     view.live_nodes().into_iter().filter(|node| !view.nodes[node].is_draining).collect()
@@ -65,10 +76,36 @@ pub(super) fn drain_with(
     let model = Model::new(view, layout, &eligible);
     let Ok(position) = model.ids.binary_search(&node) else { return Default::default() };
     let (moves, stuck) = commands::drain(&model.cluster, position, shrink);
-    (
-        model.named(moves),
-        stuck.into_iter().map(|(at, obstacle)| (view.partitions[at].name(), obstacle)).collect(),
-    )
+    let named = |(at, obstacle): (usize, commands::Obstacle)| match obstacle {
+        commands::Obstacle::NoNode => (view.partitions[at].name(), Obstacle::NoNode),
+        commands::Obstacle::NoSpace => (view.partitions[at].name(), Obstacle::NoSpace),
+    };
+    (model.named(moves), stuck.into_iter().map(named).collect())
+}
+
+/// Removes the moves of a drain that lower a replication factor only because another node is absent, and returns their partitions.
+/// That node may be restarting. One that is marked as draining is not expected to take replicas.
+pub(super) fn withhold_avoidable_shrinks(
+    view: &View,
+    layout: &ShardLayout,
+    node: i32,
+    moves: &mut Vec<Move>,
+) -> Vec<(String, Obstacle)> {
+    let down = view.nodes.iter().filter(|(_, known)| !known.is_up).map(|(id, _)| *id);
+    let mut absent = BTreeSet::from_iter(down.chain(layout.silent_nodes(view)));
+    absent.retain(|id| *id != node && !view.nodes[id].is_draining);
+    let mut withheld = Vec::new();
+    moves.retain(|one| {
+        let shrinking =
+            view.partition(&one.topic, one.index).filter(|known| one.replicas.len() < known.target().len());
+        let Some((partition, taker)) = shrinking.zip(absent.iter().find(|id| !one.replicas.contains(id)))
+        else {
+            return true;
+        };
+        withheld.push((partition.name(), Obstacle::AbsentNode(*taker)));
+        false
+    });
+    withheld
 }
 
 /// Spreads each partition over the racks, and balances replicas, then preferred leaders, over the nodes that are up. The plan is

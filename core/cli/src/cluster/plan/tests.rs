@@ -210,6 +210,25 @@ fn a_shrinking_drain_drops_the_unregistered_replicas_that_no_node_can_replace() 
 }
 
 #[test]
+fn a_drain_lowers_no_replication_factor_that_an_absent_node_could_keep() {
+    let mut view = view_of(&[None; 4], &[&[1, 2, 4], &[1, 3, 4], &[1, 2, 3, 4]]);
+    let planned = |view: &View, layout: &ShardLayout| {
+        let mut moves = drain_with(view, layout, 4, true).0;
+        let withheld = withhold_avoidable_shrinks(view, layout, 4, &mut moves);
+        (Vec::from_iter(moves.iter().map(|one| (one.index, one.replicas.len()))), withheld)
+    };
+    let waits_for_node_3 = (vec![(1, 3), (2, 3)], vec![("t-0".to_owned(), Obstacle::AbsentNode(3))]);
+    let mut silent = ShardLayout::default();
+    silent.groups.insert("t".to_owned(), [(0, 1), (1, 2), (2, 3)].into());
+    silent.shard_counts = [(1, 1), (2, 1), (4, 1)].into();
+    assert_eq!(planned(&view, &silent), waits_for_node_3);
+    view.nodes.get_mut(&3).unwrap().is_up = false;
+    assert_eq!(planned(&view, &ShardLayout::default()), waits_for_node_3);
+    view.nodes.get_mut(&3).unwrap().is_draining = true;
+    assert_eq!(planned(&view, &ShardLayout::default()), (vec![(0, 2), (1, 3), (2, 3)], Vec::new()));
+}
+
+#[test]
 fn a_topic_gets_as_many_replicas_as_requested() {
     let view = view_of(&[None; 3], &[&[1], &[1], &[2, 3]]);
     let moves = set_replication_factor(&view, "t", 2);
