@@ -85,7 +85,7 @@ pub use leadership::Leadership;
 /// Re-export of the crate that defines the messages between peers, so that users do not need their own
 /// dependency on the same version.
 pub use raft::eraftpb;
-pub use snapshot::replace_snapshot_data;
+pub use snapshot::{replace_snapshot_data, snapshot_data};
 
 /// Returns the voters of an encoded configuration
 /// ([`chronik_wal::entry::GroupState::configuration`]), or `None` if it cannot be decoded.

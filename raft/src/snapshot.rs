@@ -55,6 +55,13 @@ pub fn replace_snapshot_data(message: &mut Message, data: impl FnOnce(LogStart) 
     snapshot.data = [&snapshot.data[..HEADER_BYTES], &data(content.log_start)].concat().into();
 }
 
+/// Returns the `snapshot_data` part of a valid snapshot message. Internal.
+#[doc(hidden)]
+#[must_use]
+pub fn snapshot_data(message: &Message) -> Option<Bytes> {
+    read(message.get_snapshot()).map(|content| content.data)
+}
+
 /// Decodes a snapshot from a peer. Returns `None` if it is malformed.
 pub(crate) fn read(snapshot: &Snapshot) -> Option<SnapshotContent> {
     let meta = snapshot.get_metadata();

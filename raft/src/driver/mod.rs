@@ -265,6 +265,13 @@ impl Driver {
         self.group(group).map(Group::commit)
     }
 
+    /// Returns the offset that follows the committed entries. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn committed_end_offset(&self, group: RaftGroupId) -> Option<KafkaOffset> {
+        self.group(group).map(|group| group.offset_after(group.commit()))
+    }
+
     /// Returns the index of the last entry that is durable on the local disk.
     #[must_use]
     pub fn persisted(&self, group: RaftGroupId) -> Option<RaftIndex> {

@@ -1,5 +1,6 @@
 //! Which replicas are lost, which partitions have no majority, and how they are recovered. Pure and internal.
 //!
+//! - `lineage.rs`: the recoveries of the metadata quorum
 //! - `marks.rs`: what the metadata stores
 //! - `reports.rs`: what replicas tell the controller and each other
 //! - `reversals.rs`: the new replicas that a late request could drop
@@ -8,6 +9,7 @@
 //! Invariant (core/docs/safety.md, rule 8): peer ids only increase, so the first id that was free when a data directory
 //! was registered separates its replicas from those of the node's earlier directories.
 
+mod lineage;
 mod marks;
 mod reports;
 mod reversals;
@@ -18,6 +20,7 @@ use std::sync::Arc;
 
 use chronik_wal_format::types::{LeaderEpoch, NodeId, PeerId, RaftGroupId};
 
+pub use self::lineage::{History, LogEnd};
 use self::marks::Marks;
 pub use self::marks::{Recovery, is_mark};
 pub use self::reports::{ReplicaMessage, ReplicaReport, ReplicaReports, ReplicaStatus};
@@ -32,9 +35,6 @@ pub const TERM_INCREASE: u64 = 1_000;
 
 /// That distance if no surviving replica has reported a term.
 pub const BLIND_TERM_INCREASE: u64 = 100_000;
-
-/// The number of indexes that `cluster recover-quorum` skips in the metadata log. No log has that many entries.
-pub const QUORUM_RECOVERY_INDEX_GAP: u64 = 1 << 40;
 
 /// The UUID version of the incarnation ids that version 0.1.0 registers. Later ones register version 8
 /// (`net/src/peer/start_id.rs`).

@@ -97,8 +97,9 @@ impl ControllerHost {
             DEAD_AFTER_MS.max(DEAD_AFTER_ELECTION_TIMEOUTS * context.limits.timing.election_timeout_ms),
         );
         let own_peer = context.driver.state(GROUP).map(|state| state.peer);
+        let replicas = BTreeMap::from_iter(assigned.replicas.iter().map(|replica| (replica.peer, replica)));
         let members = context.driver.progress(GROUP).into_iter().map(|member| {
-            let replica = assigned.replicas.iter().find(|replica| replica.peer == member.peer);
+            let replica = replicas.get(&member.peer);
             let node = replica.map_or(NodeId(-1), |replica| replica.node);
             Member {
                 node,
@@ -123,33 +124,44 @@ impl ControllerHost {
     }
 
     fn next_quorum_step(&self, context: &ShardContext) -> QuorumStep {
-        let assigned = self.state.metadata_replicas();
-        let target = Vec::from_iter(assigned.target().iter().map(|member| member.peer));
-        let (Some(configuration), Some(state), false) =
-            (context.driver.configuration(GROUP), context.driver.state(GROUP), target.is_empty())
-        else {
-            return QuorumStep::Members(Step::Wait);
-        };
-        let members = self.quorum_members(context);
-        if target.len() <= ALL_VOTE_MAX || self.has_older_node() {
-            // An observer that is dead must not hold up the other changes. It becomes a voter when it returns.
-            let is_skipped = |peer: PeerId| {
-                let is_dead_observer =
-                    |one: &Member<'_>| !one.is_voter && !one.is_leaving && one.presence == Presence::Dead;
-                members.iter().any(|one| one.peer == peer && is_dead_observer(one))
-                    && assigned.adding.iter().all(|added| added.peer != peer)
-            };
-            let (mut configuration, mut target) = (configuration.clone(), target);
-            configuration.learners.retain(|peer| !is_skipped(PeerId(*peer)));
-            target.retain(|peer| !is_skipped(*peer));
-            let members = Members {
-                own: state.peer,
-                replaced: &assigned.lost_peers(),
-                is_caught_up: |peer| context.driver.is_caught_up(GROUP, peer),
-                may_add_learner: |_| true,
-            };
-            return QuorumStep::Members(next_step(&configuration, &target, &members));
+        let target = Vec::from_iter(self.state.metadata_replicas().target().iter().map(|member| member.peer));
+        if target.is_empty() {
+            QuorumStep::Members(Step::Wait)
+        } else if target.len() <= ALL_VOTE_MAX || self.has_older_node() {
+            QuorumStep::Members(self.step_towards_all_voting(context, target))
+        } else {
+            self.step_towards_chosen_voters(context, &target)
         }
+    }
+
+    fn step_towards_all_voting(&self, context: &ShardContext, mut target: Vec<PeerId>) -> Step {
+        let (Some(configuration), Some(state)) =
+            (context.driver.configuration(GROUP), context.driver.state(GROUP))
+        else {
+            return Step::Wait;
+        };
+        let (assigned, members) = (self.state.metadata_replicas(), self.quorum_members(context));
+        // An observer that is dead must not hold up the other changes. It becomes a voter when it returns.
+        let is_skipped = |peer: PeerId| {
+            let is_dead_observer =
+                |one: &Member<'_>| !one.is_voter && !one.is_leaving && one.presence == Presence::Dead;
+            members.iter().any(|one| one.peer == peer && is_dead_observer(one))
+                && assigned.adding.iter().all(|added| added.peer != peer)
+        };
+        let mut configuration = configuration.clone();
+        configuration.learners.retain(|peer| !is_skipped(PeerId(*peer)));
+        target.retain(|peer| !is_skipped(*peer));
+        let members = Members {
+            own: state.peer,
+            replaced: &assigned.lost_peers(),
+            is_caught_up: |peer| context.driver.is_caught_up(GROUP, peer),
+            may_add_learner: |_| true,
+        };
+        next_step(&configuration, &target, &members)
+    }
+
+    fn step_towards_chosen_voters(&self, context: &ShardContext, target: &[PeerId]) -> QuorumStep {
+        let (assigned, members) = (self.state.metadata_replicas(), self.quorum_members(context));
         let member = |peer: PeerId| members.iter().find(|member| member.peer == peer);
         if let Some(leaving) = members.iter().find(|member| member.is_leaving && !member.is_voter) {
             return QuorumStep::Members(Step::Change(MemberChange::Remove(leaving.peer)));

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use chronik_core_metadata::balancer::PartitionKey;
 use chronik_core_metadata::command::Replica;
-use chronik_core_metadata::membership::{QUORUM_RECOVERY_INDEX_GAP, is_replaced};
+use chronik_core_metadata::membership::is_replaced;
 use chronik_raft::driver::{MemoryCapacity, Outgoing, entry_bytes};
 use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::error::StepError;
@@ -66,10 +66,9 @@ impl Replication {
         }
         context.on_follower_response(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
-        if group == RaftGroupId::METADATA {
-            detect_second_controller(context, from, &message);
+        if group == RaftGroupId::METADATA && !self.rivals.admit(context, from, &message) {
+            return;
         }
-        let snapshot_index = message.has_snapshot().then(|| message.get_snapshot().get_metadata().index);
         let corrupt = context.corrupt.get_mut(&group).map(|corrupt| &mut corrupt.leader_contact);
         if let Some(leader) = corrupt.or_else(|| context.lost_files.get_mut(&group)?.leader_contact.as_mut())
         {
@@ -100,11 +99,6 @@ impl Replication {
         self.on_throttled_response(context, group, peer);
         if let (Err(StepError::PastEnd), Some(commit)) = (step_result, commit) {
             report_outdated_data_dir(context, from, group, commit);
-        }
-        if let (Err(StepError::Snapshot), Some(index), RaftGroupId::METADATA) =
-            (step_result, snapshot_index, group)
-        {
-            reject_older_metadata(context, from, index);
         }
         if let Err(error) = step_result {
             tracing::debug!(group = group.0, node = from.0, %error, "a message of a peer is dropped");
@@ -331,32 +325,6 @@ fn try_register_sender(context: &mut ShardContext, group: RaftGroupId, peer: Pee
 /// (core/docs/safety.md, rule 8).
 pub(crate) fn replaced_replicas(assigned: &[Replica]) -> Vec<PeerId> {
     assigned.iter().filter(|one| is_replaced(**one, assigned)).map(|replica| replica.peer).collect()
-}
-
-/// Two leaders in one term mean that `cluster recover-quorum` was confirmed on both nodes. The one with the higher id gives up.
-fn detect_second_controller(context: &mut ShardContext, from: NodeId, message: &Message) {
-    use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot};
-    let is_rival = matches!(message.get_msg_type(), MsgAppend | MsgHeartbeat | MsgSnapshot)
-        && context.leader_term(RaftGroupId::METADATA).is_ok_and(|term| term.0 == message.term);
-    if is_rival && from < context.node {
-        context.outputs.outdated.get_or_insert(format!(
-            "node {from} is an active controller too, because `cluster recover-quorum` was confirmed on both nodes: keep this \
-             data directory, and start this node, and any other that has followed it, on an empty one"
-        ));
-    }
-}
-
-/// Marks the data directory as outdated if the metadata quorum was recovered without changes that this node has applied. Their ids are reused, and
-/// the replicas that they created would be deleted (core/docs/safety.md, rule 41).
-#[cold]
-fn reject_older_metadata(context: &mut ShardContext, leader: NodeId, snapshot_index: u64) {
-    let commit = context.driver.commit(RaftGroupId::METADATA).unwrap_or_default();
-    if snapshot_index / QUORUM_RECOVERY_INDEX_GAP > commit.0 / QUORUM_RECOVERY_INDEX_GAP {
-        context.outputs.outdated.get_or_insert(format!(
-            "this node has metadata changes that node {leader} has given up with `cluster recover-quorum`: keep this data \
-             directory, which may have the only records of a topic, and start the node on an empty one"
-        ));
-    }
 }
 
 /// Returns the memory used by the entries of an append, in bytes.

@@ -2,7 +2,7 @@
 //!
 //! Reading order: `messages.rs` (messages to and from other nodes), `catch_up.rs` (entries that are only in
 //! files), `in_sync.rs`, `membership.rs` (reassignment), `paired_changes.rs`, `removals.rs`, `late_requests.rs`, `log_starts.rs`,
-//! `leader_transfer.rs`, `balance.rs`, `throttle.rs`, `congestion.rs`.
+//! `leader_transfer.rs`, `balance.rs`, `throttle.rs`, `congestion.rs`, `rivals.rs`.
 //!
 //! Requests for the controller are returned to [`super::Shard`].
 
@@ -17,6 +17,7 @@ pub(crate) mod membership;
 mod messages;
 mod paired_changes;
 mod removals;
+mod rivals;
 mod throttle;
 mod urgency;
 
@@ -33,6 +34,7 @@ pub(crate) use self::membership::LeaderContact;
 use self::membership::Membership;
 use self::messages::EarlyMessages;
 pub(super) use self::messages::replaced_replicas;
+use self::rivals::Rivals;
 use self::throttle::Throttle;
 pub use self::throttle::{Budget, Budgets};
 
@@ -44,6 +46,7 @@ pub(super) struct Replication {
     catch_up: CatchUp,
     in_sync: IsrChecks,
     throttle: Throttle,
+    rivals: Rivals,
     early_messages: EarlyMessages,
     /// The highest Raft group id seen in the metadata, on any shard. Ids only increase, so a higher id
     /// belongs to a Raft group that is not known yet.
@@ -60,6 +63,7 @@ impl Replication {
             catch_up: CatchUp::default(),
             in_sync: IsrChecks::default(),
             throttle: Throttle::new(budgets),
+            rivals: Rivals::default(),
             early_messages: EarlyMessages::new(),
             newest_group,
         }

@@ -1,7 +1,6 @@
 //! A cluster grows, heals and shrinks: its topics stay evenly spread, its metadata quorum looks after itself, and health names
 //! whatever holds a move up.
 
-use chronik_tests::documents::Page;
 use chronik_tests::workload::{self, Load};
 use serde_json::Value;
 
@@ -10,7 +9,7 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Nodes are assigned to racks round-robin, starting with node 1 in the first rack.
-fn options(node_count: usize, racks: &[&str]) -> Options {
+pub(super) fn options(node_count: usize, racks: &[&str]) -> Options {
     let racks = (1..=9).zip(racks.iter().cycle().map(|rack| (*rack).to_owned())).collect();
     let options = Options { racks, consoles: true, ..Options::default() }.shards(&vec![5; node_count]);
     options.kafka("balancer.window.ms", "2000").kafka("offsets.topic.num.partitions", "6")
@@ -25,7 +24,7 @@ fn status(cluster: &Cluster) -> Value {
         .unwrap_or_default()
 }
 
-fn voters(cluster: &Cluster) -> Vec<i32> {
+pub(super) fn voters(cluster: &Cluster) -> Vec<i32> {
     let nodes = status(cluster)["nodes"].as_array().cloned().unwrap_or_default();
     let voters = nodes.iter().filter(|node| node["metadata_group"]["voter"] == true);
     voters.map(|node| node["node"].as_i64().unwrap() as i32).collect()
@@ -147,73 +146,25 @@ fn a_throttled_move_of_an_operator_shows_its_bytes_and_its_rate() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn a_quorum_that_is_recovered_on_two_nodes_keeps_one_controller() {
+fn shrinking_drains_wait_for_absent_nodes_and_warn_of_the_minimum_isr() {
     let _machine = lock::machine_shared();
-    let mut cluster = Cluster::start_with("two-recoveries", options(3, &[]));
-    cluster.wait_healthy(FORMATION_TIMEOUT);
-    cluster.ids().into_iter().for_each(|node| cluster.pause(node));
-    cluster.ids().into_iter().for_each(|node| cluster.kill(node));
-    cluster.allow_in_log("is an active controller too");
-    for node in [1, 2] {
-        cluster.run_command(&format!(
-            "cluster recover-quorum --unsafe --yes --data-dir {}",
-            cluster.data_dir(node).display()
-        ));
-        cluster.spawn(node);
-    }
-    eventually("the second controller exits", FORMATION_TIMEOUT, || cluster.has_exited(2));
-    cluster.run_command("topic create t --replicas 1");
-}
-
-#[test]
-#[ignore = "slow: run tests/run-ignored"]
-fn the_quorum_is_recovered_on_an_observer_and_every_partition_keeps_its_records() {
-    let _machine = lock::machine_shared();
-    let mut cluster = Cluster::start_with("lost-voters", options(7, &[]));
-    cluster.wait("there are five voters", FORMATION_TIMEOUT, |cluster| voters(cluster).len() == 5);
-    let former = voters(&cluster);
-    let observers = Vec::from_iter((1..=7).filter(|node| !former.contains(node)));
-    let (lost, newer) = (&former[..3], former[0]);
-    cluster.create_on_nodes("t", &[&[observers[0], former[3], newer]], &[]);
-    cluster.fill("t", 0, 100, 100);
-    cluster.wait_healthy(FORMATION_TIMEOUT);
-
-    // Only the nodes that are lost learn of this topic.
-    let survivors = [&observers[..], &former[3..]].concat();
-    survivors.iter().for_each(|node| cluster.kill(*node));
-    cluster.wait("a topic is created", FORMATION_TIMEOUT, |cluster| {
-        _ = cluster.try_command("topic create forgotten --replicas 1");
-        cluster.view(newer).is_some_and(|view| view.topics.contains_key("forgotten"))
+    let mut cluster = Cluster::start_with("shrinks", options(5, &[]));
+    cluster.create_on_nodes("t", &[&[1, 2, 3, 4], &[1, 2, 3, 5]], &[("min.insync.replicas", "4")]);
+    let replica_counts = |cluster: &Cluster| {
+        Vec::from_iter(cluster.view(1).unwrap().topics["t"].values().map(|one| one.replicas.len()))
+    };
+    cluster.stop(4);
+    cluster.stop(5);
+    cluster.wait("both nodes are down", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster status").1.contains("(3 up)")
     });
-    lost.iter().for_each(|node| cluster.kill(*node));
-    survivors[1..].iter().for_each(|node| cluster.spawn(*node));
-
-    let command = Page::load("core/docs/metadata-quorum.md").commands().concat().remove(0);
-    let command = command.replace("/var/lib/chronik", &cluster.data_dir(observers[0]).display().to_string());
-    let words = Vec::from_iter(command.split(' ').skip(1));
-    let unconfirmed =
-        Command::new(server_binary()).args(&words).stdin(std::process::Stdio::null()).output().unwrap();
-    assert!(String::from_utf8_lossy(&unconfirmed.stderr).contains("nothing was changed"), "{unconfirmed:?}");
-    program::run("recover-quorum", Command::new(server_binary()).args(&words).arg("--yes"));
-    cluster.restart(observers[0]);
-    cluster.wait("three survivors vote", FORMATION_TIMEOUT, |cluster| {
-        let voters = voters(cluster);
-        voters.len() == 3 && voters.iter().all(|node| survivors.contains(node))
-    });
-    cluster.fill("t", 0, 100, 100);
-
-    cluster.allow_in_log("has given up with `cluster recover-quorum`");
-    cluster.spawn(newer);
-    eventually("the node with newer metadata exits", FORMATION_TIMEOUT, || cluster.has_exited(newer));
-    assert!(cluster.log(newer).contains("keep this data directory"), "{}", cluster.log(newer));
-    cluster.allow_in_log(PREVIOUS_PROCESS_ERROR);
-    for node in lost {
-        cluster.wipe(*node);
-        cluster.restart(*node);
+    let (code, output) = cluster.try_command("cluster drain 4 --shrink");
+    assert!(code == Some(1) && output.contains("node 5 could take"), "{output}");
+    assert_eq!(replica_counts(&cluster), [4, 4]);
+    for node in [5, 4] {
+        let (code, output) = cluster.try_command(&format!("cluster drain {node} --shrink"));
+        assert!(code == Some(0) && output.contains("min.insync.replicas of 4"), "{output}");
     }
-    cluster.wait_healthy(FORMATION_TIMEOUT);
-    cluster.stop(observers[0]);
-    cluster.restart(observers[0]);
-    cluster.wait_healthy(FORMATION_TIMEOUT);
-    assert_eq!((cluster.readable("t"), voters(&cluster).len()), (200, 5));
+    cluster
+        .wait("both partitions have shrunk", FORMATION_TIMEOUT, |cluster| replica_counts(cluster) == [3, 3]);
 }

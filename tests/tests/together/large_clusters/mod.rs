@@ -10,6 +10,7 @@ mod full_targets;
 mod given_up;
 mod late_mounts;
 mod life_cycle;
+mod quorum_recoveries;
 mod recovered_transactions;
 mod recoveries;
 mod repairs;

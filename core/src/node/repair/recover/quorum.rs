@@ -2,12 +2,12 @@
 //! other members its observers. It is used after a majority of the voters is lost (core/docs/safety.md, rule 41).
 //!
 //! Invariants: no partition changes. The metadata log continues at an index that no node has reached, so every other node
-//! gets an image with the new Raft configuration. It continues at the same offset, so a node that has applied later changes
-//! rejects that image.
+//! gets an image with the new Raft configuration. The image marks where the old log has ended, so a node that has
+//! applied later changes rejects it.
 
 use std::path::Path;
 
-use chronik_core_metadata::membership::QUORUM_RECOVERY_INDEX_GAP;
+use chronik_core_metadata::membership::LogEnd;
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::LogStart;
 use chronik_wal::identity::Identity;
@@ -59,11 +59,12 @@ impl<'a> QuorumRecovery<'a> {
         let voters = chronik_raft::voters(&prefix.state.configuration).unwrap_or_default();
         let mut voters = Vec::from_iter(voters.into_iter().filter_map(|voter| members.node_of(voter)));
         voters.sort_unstable();
-        let skip = state.skip_producer_ids();
-        apply(&mut state, &skip);
+        let end = LogEnd { index: prefix.last_index, term: prefix.last_term(), offset: prefix.next_offset };
+        for command in [state.skip_producer_ids()].into_iter().chain(state.mark_quorum_recovery(end)) {
+            apply(&mut state, &command);
+        }
 
-        let metadata_end = (prefix.last_term(), prefix.last_index);
-        let index = RaftIndex(prefix.last_index.0 + QUORUM_RECOVERY_INDEX_GAP);
+        let (metadata_end, index) = ((end.term, end.index), end.recovered_index(peer));
         let (term, offset) = (Term(prefix.highest_term.0 + TERM_INCREASE), prefix.next_offset);
         let observers = members.replicas.iter().map(|member| member.peer).filter(|other| *other != peer);
         let mut group = prefix.state;

@@ -1,0 +1,162 @@
+//! `cluster recover-quorum` continues the metadata log on one node. Nodes with another history of that log never join it.
+
+use chronik_tests::documents::Page;
+
+use super::life_cycle::{options, voters};
+use super::*;
+
+const SECOND_CONTROLLER: &str = "is an active controller too";
+
+fn recover(cluster: &Cluster, node: i32) {
+    cluster.run_command(&format!(
+        "cluster recover-quorum --unsafe --yes --data-dir {}",
+        cluster.data_dir(node).display()
+    ));
+}
+
+/// No node notices that another has stopped, so their metadata logs stay as they are.
+fn kill_at_once(cluster: &mut Cluster, nodes: &[i32]) {
+    nodes.iter().for_each(|node| cluster.pause(*node));
+    nodes.iter().for_each(|node| cluster.kill(*node));
+}
+
+fn wait_for_voters(cluster: &mut Cluster, nodes: &[i32]) {
+    cluster.wait(&format!("the nodes {nodes:?} vote"), FORMATION_TIMEOUT, |cluster| voters(cluster) == nodes);
+}
+
+/// Writes more than the 8 MiB after which an image replaces the metadata log.
+fn compact_metadata_log(cluster: &mut Cluster, topic: &str) {
+    for round in 0..300 {
+        let replicas =
+            Vec::from_iter((0..2_600).map(|index| format!("{}:{}", 100_000 + index, 1_000 + round)));
+        let config = format!("leader.replication.throttled.replicas={}", replicas.join(","));
+        cluster.run_command(&format!("topic alter {topic} --config {config}"));
+    }
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_quorum_that_is_recovered_on_two_nodes_keeps_one_controller() {
+    let _machine = lock::machine_shared();
+    for behind in [None, Some(1), Some(2)] {
+        let mut cluster = Cluster::start_with("two-recoveries", options(3, &[]));
+        cluster.wait_healthy(FORMATION_TIMEOUT);
+        if let Some(node) = behind {
+            // The other logs get a later term, and more entries.
+            cluster.ids().into_iter().for_each(|node| cluster.kill(node));
+            [3 - node, 3].into_iter().for_each(|node| cluster.spawn(node));
+            cluster.wait("a topic is created", FORMATION_TIMEOUT, |cluster| {
+                _ = cluster.try_command("topic create later --replicas 1");
+                cluster.view(3 - node).is_some_and(|view| view.topics.contains_key("later"))
+            });
+        }
+        let running = cluster.running_ids();
+        kill_at_once(&mut cluster, &running);
+        cluster.allow_in_log(SECOND_CONTROLLER);
+        [1, 2].into_iter().for_each(|node| recover(&cluster, node));
+        [1, 2].into_iter().for_each(|node| cluster.spawn(node));
+        eventually("the second controller exits", FORMATION_TIMEOUT, || cluster.has_exited(2));
+        cluster.wait("the first one creates a topic", FORMATION_TIMEOUT, |cluster| {
+            _ = cluster.try_command("topic create t --replicas 1");
+            cluster.view(1).is_some_and(|view| view.topics.contains_key("t"))
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_recovery_that_other_nodes_have_joined_outlasts_a_second_one() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("late-recovery", options(5, &[]));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    kill_at_once(&mut cluster, &[1, 2, 3, 4, 5]);
+    [1, 4, 5].into_iter().for_each(|node| recover(&cluster, node));
+    (2..=4).for_each(|node| cluster.spawn(node));
+    wait_for_voters(&mut cluster, &[2, 3, 4]);
+    cluster.allow_in_log(SECOND_CONTROLLER);
+    for node in [1, 5] {
+        cluster.spawn(node);
+        eventually("the second controller exits", FORMATION_TIMEOUT, || cluster.has_exited(node));
+    }
+    wait_for_voters(&mut cluster, &[2, 3, 4]);
+    cluster.run_command("topic create t --replicas 3");
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn former_voters_that_return_together_take_over_no_node() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("returning-voters", options(5, &[]));
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    kill_at_once(&mut cluster, &[1, 2, 3, 4, 5]);
+    (1..=3).for_each(|node| cluster.spawn(node));
+    cluster.wait("the majority creates a topic", FORMATION_TIMEOUT, |cluster| {
+        _ = cluster.try_command("topic create forgotten --replicas 1");
+        (1..=3).all(|node| cluster.view(node).is_some_and(|view| view.topics.contains_key("forgotten")))
+    });
+    recover(&cluster, 4);
+    cluster.allow_in_log("has given up with `cluster recover-quorum`");
+    cluster.spawn(4);
+    eventually("the former voters exit", FORMATION_TIMEOUT, || (1..=3).all(|node| cluster.has_exited(node)));
+    cluster.restart(5);
+    cluster.wait("the recovered quorum creates a topic", FORMATION_TIMEOUT, |cluster| {
+        _ = cluster.try_command("topic create t --replicas 1");
+        cluster
+            .view(5)
+            .is_some_and(|view| view.topics.contains_key("t") && !view.topics.contains_key("forgotten"))
+    });
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn the_quorum_is_recovered_on_an_observer_and_every_partition_keeps_its_records() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("lost-voters", options(7, &[]));
+    cluster.wait("there are five voters", FORMATION_TIMEOUT, |cluster| voters(cluster).len() == 5);
+    let former = voters(&cluster);
+    let observers = Vec::from_iter((1..=7).filter(|node| !former.contains(node)));
+    let (lost, newer) = (&former[..3], former[0]);
+    cluster.create_on_nodes("t", &[&[observers[0], former[3], newer]], &[]);
+    cluster.fill("t", 0, 100, 100);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+
+    // Only the nodes that are lost learn of this topic.
+    let survivors = [&observers[..], &former[3..]].concat();
+    survivors.iter().for_each(|node| cluster.kill(*node));
+    cluster.wait("a topic is created", FORMATION_TIMEOUT, |cluster| {
+        _ = cluster.try_command("topic create forgotten --replicas 1");
+        cluster.view(newer).is_some_and(|view| view.topics.contains_key("forgotten"))
+    });
+    lost.iter().for_each(|node| cluster.kill(*node));
+    survivors[1..].iter().for_each(|node| cluster.spawn(*node));
+
+    let command = Page::load("core/docs/metadata-quorum.md").commands().concat().remove(0);
+    let command = command.replace("/var/lib/chronik", &cluster.data_dir(observers[0]).display().to_string());
+    let words = Vec::from_iter(command.split(' ').skip(1));
+    let unconfirmed =
+        Command::new(server_binary()).args(&words).stdin(std::process::Stdio::null()).output().unwrap();
+    assert!(String::from_utf8_lossy(&unconfirmed.stderr).contains("nothing was changed"), "{unconfirmed:?}");
+    program::run("recover-quorum", Command::new(server_binary()).args(&words).arg("--yes"));
+    cluster.restart(observers[0]);
+    cluster.wait("three survivors vote", FORMATION_TIMEOUT, |cluster| {
+        let voters = voters(cluster);
+        voters.len() == 3 && voters.iter().all(|node| survivors.contains(node))
+    });
+    cluster.fill("t", 0, 100, 100);
+
+    compact_metadata_log(&mut cluster, "t");
+    cluster.allow_in_log("has given up with `cluster recover-quorum`");
+    cluster.spawn(newer);
+    eventually("the node with newer metadata exits", FORMATION_TIMEOUT, || cluster.has_exited(newer));
+    assert!(cluster.log(newer).contains("keep this data directory"), "{}", cluster.log(newer));
+    cluster.allow_in_log(PREVIOUS_PROCESS_ERROR);
+    for node in lost {
+        cluster.wipe(*node);
+        cluster.restart(*node);
+    }
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.stop(observers[0]);
+    cluster.restart(observers[0]);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!((cluster.readable("t"), voters(&cluster).len()), (200, 5));
+}
