@@ -37,11 +37,23 @@ impl Cluster {
             }
             assert!(
                 started.elapsed() < timeout,
-                "timed out after {timeout:?} waiting for this condition: {what}\n{}",
+                "timed out after {timeout:?} waiting for this condition: {what}\n{}\n{}",
+                self.summarize_health(),
                 self.describe()
             );
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Returns one line with the names of each node's health conditions, for the summary of a failed check.
+    fn summarize_health(&self) -> String {
+        let summarize = |id: i32| {
+            let Some(health) = self.health(id) else { return format!("node {id}: no response") };
+            let conditions = health.body["conditions"].as_array().into_iter().flatten();
+            let names = Vec::from_iter(conditions.filter_map(|condition| condition["name"].as_str()));
+            format!("node {id}: ready={} {names:?}", health.is_healthy)
+        };
+        Vec::from_iter(self.running_ids().into_iter().map(summarize)).join("; ")
     }
 
     /// Waits until every running node lists all running nodes as brokers and reports healthy on `/health`.
