@@ -57,6 +57,19 @@ impl Container {
     /// Writes `config`, an OCI runtime configuration, into the directory `bundle` and starts the container.
     #[must_use]
     pub fn start(bundle: &Path, config: &Value) -> Self {
+        let mut container = Self::spawn(bundle, config);
+        container.wait_until("the container runs", |_| bundle.join("pid").exists());
+        container
+    }
+
+    /// Like [`Self::start`], but waits for the container to exit. Returns whether it has succeeded, and its output.
+    #[must_use]
+    pub fn run(bundle: &Path, config: &Value) -> (bool, String) {
+        let mut container = Self::spawn(bundle, config);
+        (container.runc.wait(TIMEOUT).is_some_and(|status| status.success()), container.log())
+    }
+
+    fn spawn(bundle: &Path, config: &Value) -> Self {
         let namespaces = config["linux"]["namespaces"].as_array().expect("the container has namespaces");
         assert!(namespaces.iter().any(|namespace| namespace["type"] == "network"), "{namespaces:?}");
         fs::write(bundle.join("config.json"), config.to_string()).expect("the file can be written");
@@ -66,9 +79,7 @@ impl Container {
         command.args(["run", "--pid-file", "pid", &id]);
         let runc = Process::start("runc", &mut command, &bundle.join("log"));
         let runc = runc.expect("runc starts: tests/run-ignored installs it");
-        let mut container = Self { runc, id, bundle: bundle.to_owned() };
-        container.wait_until("the container runs", |_| bundle.join("pid").exists());
-        container
+        Self { runc, id, bundle: bundle.to_owned() }
     }
 
     /// Waits until `condition` returns true. Panics with the container's output if it exits or the time is up.
@@ -154,7 +165,8 @@ impl Namespace {
         let id = namespace.holder.id();
         self.ip(&format!("link add v{id} up master hub type veth peer name eth0 netns {id}"));
         namespace.ip(&format!("address add {}/24 dev eth0", Self::address(host)));
-        namespace.ip("link set eth0 up");
+        // A host that is created again keeps its hardware address, which the others have cached.
+        namespace.ip(&format!("link set eth0 address 02:00:00:00:00:{host:02x} up"));
         namespace.ip("link set lo up");
         namespace
     }

@@ -84,7 +84,7 @@ impl Kubernetes {
         this.wait_for("kubectl get --raw /readyz && kubectl get namespace default");
         this.spawn(
             "kube-controller-manager",
-            "--kubeconfig=kubeconfig --controllers=statefulset,serviceaccount,pvc-protection \
+            "--kubeconfig=kubeconfig --controllers=statefulset,serviceaccount,pvc-protection,garbagecollector \
              --secure-port=0 --leader-elect=false",
         );
         this

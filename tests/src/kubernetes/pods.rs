@@ -3,6 +3,7 @@
 //! A pod's command, variables, user, volumes, probes and host names come from the objects in the API server. In
 //! place of the image, it gets the server under test, the machine's libraries and the Dockerfile's variables.
 //! Every pod runs under the chart's seccomp profile. A running pod is not restarted when its template changes.
+//! A PersistentVolumeClaim is a directory, which outlasts its pod.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -21,12 +22,16 @@ use crate::paths;
 /// Interval between probes of a pod.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The kinds of objects that a pod uses.
+const KINDS: &str = "pods,services,configmaps,secrets,persistentvolumeclaims";
+
 /// The running pods of a namespace.
 #[derive(Debug)]
 pub struct Pods<'a> {
     kubernetes: &'a Kubernetes,
     namespace: &'a str,
-    running: BTreeMap<String, (Container, Namespace)>,
+    /// By name. The third element is the pod's uid.
+    running: BTreeMap<String, (Container, Namespace, Value)>,
     bridge: Namespace,
     directory: tempfile::TempDir,
 }
@@ -39,29 +44,47 @@ impl<'a> Pods<'a> {
         Self { kubernetes, namespace, running: BTreeMap::new(), bridge, directory }
     }
 
-    /// Starts the pods that the StatefulSet controller has created, stops those that it has deleted, and waits
-    /// until all pass their probes.
-    pub fn sync(&mut self) {
+    /// Starts the pods that the StatefulSet controller has created, and stops those that have been deleted. Returns the pods.
+    pub fn start_and_stop(&mut self) -> Vec<Value> {
         let get = format!("kubectl -n {} get", self.namespace);
         self.kubernetes.wait_for(&format!(
-            "[ $({get} pods -o name | wc -l) = $({get} statefulsets -o 'jsonpath={{..spec.replicas}}') ]"
+            "replicas=$({get} statefulsets -o 'jsonpath={{..spec.replicas}}') && [ $({get} pods -o name | wc -l) = ${{replicas:-0}} ]"
         ));
-        let objects = self.kubernetes.objects(self.namespace, "pods,services,configmaps,secrets");
+        let objects = self.kubernetes.objects(self.namespace, KINDS);
         let pods: Vec<&Value> = objects.iter().filter(|object| object["kind"] == "Pod").collect();
-        self.running.retain(|running, (container, _)| {
-            let exists = pods.iter().any(|pod| name(pod) == running);
-            if !exists {
-                container.stop("SIGTERM");
-            }
-            exists
-        });
-        // The running containers have this file mounted, and see the new content.
-        fs::write(self.directory.path().join("hosts"), self.hosts(&objects, &pods)).expect("a writable file");
+        let deleted =
+            self.running.extract_if(.., |_, (.., uid)| pods.iter().all(|pod| pod["metadata"]["uid"] != *uid));
+        stop_together(deleted.map(|(_, running)| running).collect());
+        if !pods.is_empty() {
+            // The running containers have this file mounted, and see the new content.
+            fs::write(self.directory.path().join("hosts"), self.hosts(&objects, &pods))
+                .expect("a writable file");
+        }
         for pod in &pods {
             if !self.running.contains_key(name(pod)) {
-                self.running.insert(name(pod).to_owned(), self.start(pod, &objects));
+                let (bundle, config, network) = self.prepare(pod, &objects);
+                let running = (Container::start(&bundle, &config), network, pod["metadata"]["uid"].clone());
+                self.running.insert(name(pod).to_owned(), running);
             }
         }
+        pods.into_iter().cloned().collect()
+    }
+
+    /// Runs a pod that belongs to no StatefulSet until it exits. Returns whether it has succeeded, and its log.
+    #[must_use]
+    pub fn run_to_completion(&self, pod: &str) -> (bool, String) {
+        let objects = self.kubernetes.objects(self.namespace, KINDS);
+        let pod = objects
+            .iter()
+            .find(|object| object["kind"] == "Pod" && name(object) == pod)
+            .expect("the pod exists");
+        let (bundle, config, _network) = self.prepare(pod, &objects);
+        Container::run(&bundle, &config)
+    }
+
+    /// Like [`Self::start_and_stop`], and waits until all pods pass their probes.
+    pub fn sync(&mut self) {
+        let pods = self.start_and_stop();
         for (pod, probe) in pods.iter().flat_map(|pod| [(pod, "livenessProbe"), (pod, "readinessProbe")]) {
             let get = &container(pod)[probe]["httpGet"];
             let (scheme, port) = (text(&get["scheme"]), port(pod, &get["port"]));
@@ -69,7 +92,7 @@ impl<'a> Pods<'a> {
             // The kubelet does not verify the certificate either.
             let mut curl = self.bridge.command("curl");
             curl.args(["--silent", "--fail", "--insecure", "--noproxy", "*", "--max-time", "5", &url]);
-            let (container, _) = self.running.get_mut(name(pod)).expect("the pod was started");
+            let (container, ..) = self.running.get_mut(name(pod)).expect("the pod was started");
             container.wait_until(&format!("{url} succeeds"), |_| {
                 let succeeds = curl.output().expect("nsenter starts").status.success();
                 if !succeeds {
@@ -88,11 +111,7 @@ impl<'a> Pods<'a> {
 
     /// Stops the pods, and asserts that each exits successfully.
     pub fn stop(mut self) {
-        std::thread::scope(|scope| {
-            for (container, _) in self.running.values_mut() {
-                scope.spawn(|| container.stop("SIGTERM"));
-            }
-        });
+        stop_together(std::mem::take(&mut self.running).into_values().collect());
     }
 
     /// Returns a hosts file with the names that resolve while no pod is ready, and the names of the other
@@ -119,7 +138,8 @@ impl<'a> Pods<'a> {
         hosts
     }
 
-    fn start(&self, pod: &Value, objects: &[Value]) -> (Container, Namespace) {
+    /// Returns the bundle directory, the runtime configuration and the network of a pod.
+    fn prepare(&self, pod: &Value, objects: &[Value]) -> (PathBuf, Value, Namespace) {
         let bundle = self.directory.path().join(text(&pod["metadata"]["uid"]));
         fs::create_dir_all(bundle.join("rootfs")).expect("the directory can be created");
         let (container, security_context) = (container(pod), &pod["spec"]["securityContext"]);
@@ -140,7 +160,7 @@ impl<'a> Pods<'a> {
         let network = self.bridge.add_host(ordinal(pod));
         let config = json!({
             "ociVersion": "1.0.2",
-            "root": { "path": "rootfs", "readonly": container["securityContext"]["readOnlyRootFilesystem"] },
+            "root": { "path": "rootfs", "readonly": container["securityContext"]["readOnlyRootFilesystem"] == true },
             "process": {
                 "args": arguments,
                 "env": variables.chain(["PATH=/usr/local/bin".to_owned()]).collect::<Vec<_>>(),
@@ -155,8 +175,16 @@ impl<'a> Pods<'a> {
                 "seccomp": seccomp_profile(),
             },
         });
-        (Container::start(&bundle, &config), network)
+        (bundle, config, network)
     }
+}
+
+fn stop_together(mut pods: Vec<(Container, Namespace, Value)>) {
+    std::thread::scope(|scope| {
+        for (container, ..) in &mut pods {
+            scope.spawn(|| container.stop("SIGTERM"));
+        }
+    });
 }
 
 /// Returns the command line and the variables of a pod's container, with `$(NAME)` references expanded.
@@ -201,11 +229,21 @@ fn create_volume(bundle: &Path, pod: &Value, volume: &str, objects: &[Value]) ->
         chown(path, Some(0), number(&pod["spec"]["securityContext"]["fsGroup"])).expect("root may chown");
         fs::set_permissions(path, Permissions::from_mode(mode)).expect("root may chmod");
     };
-    let directory = bundle.join(format!("volume-{volume}"));
-    fs::create_dir(&directory).expect("the directory can be created");
-    set_owner_and_mode(&directory, 0o2775);
     let spec = items(&pod["spec"]["volumes"]).iter().find(|spec| spec["name"] == volume);
     let spec = spec.unwrap_or_else(|| panic!("there is no volume {volume}"));
+    let directory = match spec["persistentVolumeClaim"]["claimName"].as_str() {
+        Some(wanted) => {
+            let claim = objects
+                .iter()
+                .find(|object| object["kind"] == "PersistentVolumeClaim" && name(object) == wanted);
+            bundle.with_file_name(text(
+                &claim.unwrap_or_else(|| panic!("there is no claim {wanted}"))["metadata"]["uid"],
+            ))
+        }
+        None => bundle.join(format!("volume-{volume}")),
+    };
+    fs::create_dir_all(&directory).expect("the directory can be created");
+    set_owner_and_mode(&directory, 0o2775);
     for (kind, source, key) in
         [("ConfigMap", &spec["configMap"], "name"), ("Secret", &spec["secret"], "secretName")]
     {

@@ -15,7 +15,7 @@ use chronik_tests::program::run;
 use chronik_tests::{container, lock};
 use serde_json::{Value, json};
 
-const PAGE: &str = "core/docs/kubernetes.md";
+pub(crate) const PAGE: &str = "core/docs/kubernetes.md";
 const TEMPLATE: &str = "helm template chronik core/deploy/chart";
 const SECURED: &str = "--set security.enabled=true,security.tlsSecret=tls,security.usersSecret=users";
 const APPLY: &str = "kubectl apply --dry-run=server --warnings-as-errors -o json -f -";
@@ -168,7 +168,7 @@ impl Variant {
 
 fn check_variants_are_accepted(kubernetes: &Kubernetes) {
     kubernetes.write("options.yaml", OPTIONS);
-    kubernetes.write("external.yaml", Page::load(PAGE).blocks("yaml")[0]);
+    kubernetes.write("external.yaml", Page::load(PAGE).blocks("yaml")[1]);
     kubernetes.write("definition.yaml", POD_MONITOR_DEFINITION);
     kubernetes.run("kubectl create -f definition.yaml");
     kubernetes.run("kubectl label namespace default pod-security.kubernetes.io/warn=restricted");
@@ -266,7 +266,7 @@ fn block_containing(part: &str) -> Vec<String> {
 }
 
 /// Runs a command as the page shows it. `pods` takes the kubelet's part in `helm` and `kubectl exec`.
-fn run_documented_command(kubernetes: &Kubernetes, pods: &mut Pods, line: &str) -> String {
+pub(crate) fn run_documented_command(kubernetes: &Kubernetes, pods: &mut Pods, line: &str) -> String {
     let Some((kubectl, pod_command)) = line.split_once(" -- ") else {
         let printed = kubernetes.run(line);
         if line.starts_with("helm ") {

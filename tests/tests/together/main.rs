@@ -19,6 +19,7 @@ mod bench_report;
 mod bench_secured;
 mod chart;
 mod chart_upgrades;
+mod chart_volumes;
 mod client_go;
 mod client_java;
 mod client_metrics;
