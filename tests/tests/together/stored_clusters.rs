@@ -7,6 +7,7 @@ use std::process::Command;
 
 use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORMATION_TIMEOUT, Options};
+use chronik_tests::process::eventually;
 use chronik_tests::topics::delete_records;
 use chronik_tests::transactions::find_coordinator;
 use chronik_tests::{lock, program, stored};
@@ -22,6 +23,9 @@ const REPAIRS_COMMIT: &str = "603b00d";
 
 /// A version whose mark of a recovery names the replicas that were given up, and keeps the survivors' files.
 const GIVEN_UP_COMMIT: &str = "a941295";
+
+/// A version that marks where `cluster recover-quorum` has left the metadata log.
+const QUORUM_COMMIT: &str = "79db901";
 
 fn repair_options() -> Options {
     options().kafka("transaction.state.log.num.partitions", "1")
@@ -133,6 +137,35 @@ fn on_demand_writes_the_replicas_that_were_given_up() {
     });
     assert_eq!(cluster.readable("t"), 3);
     stored::save_cluster_fixture(GIVEN_UP_COMMIT, cluster);
+}
+
+#[test]
+#[ignore = "regenerates the fixture"]
+fn on_demand_writes_the_recovered_quorum() {
+    let mut cluster = Cluster::start_with("recovered-quorum", recovery_options());
+    cluster.create_on_nodes("t", &[&[1, 2]], &[]);
+    cluster.fill("t", 0, 20, 10);
+    [2, 1].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("node 3 has a later change", FORMATION_TIMEOUT, |cluster| {
+        _ = cluster.try_command("topic create forgotten");
+        cluster.view(3).is_some_and(|view| view.topics.contains_key("forgotten"))
+    });
+    let directory = cluster.data_dir(1);
+    cluster.run_command(&format!("cluster recover-quorum --unsafe --yes --data-dir {}", directory.display()));
+    stored::save_cluster_fixture(QUORUM_COMMIT, cluster);
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_stored_quorum_recovery_accepts_only_the_nodes_without_later_changes() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::prepare("stored-quorum", recovery_options());
+    let _ = stored::unpack(QUORUM_COMMIT, cluster.directory());
+    cluster.allow_in_log("has given up with `cluster recover-quorum`");
+    (1..=3).for_each(|node| cluster.spawn(node));
+    eventually("node 3 exits", FORMATION_TIMEOUT, || cluster.has_exited(3));
+    cluster.wait_in_sync("t", FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 20);
 }
 
 #[test]
