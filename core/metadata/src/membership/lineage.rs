@@ -19,6 +19,9 @@ const PREFIX: &str = "recovery.quorum.";
 const ENTRY_BITS: u32 = 40;
 const PEER_BITS: u32 = 12;
 
+/// More Raft group ids and peer ids than the changes that a recovery loses can have used.
+const IDS_SKIPPED: u64 = 1 << 28;
+
 /// A history of the metadata log. That of a cluster which has never been recovered is the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct History(u64);
@@ -63,10 +66,17 @@ impl LogEnd {
 }
 
 impl MetadataState {
-    /// Returns the commands that mark a recovery of the metadata quorum from a log with this end. Internal.
+    /// Begins the history of a recovery on `peer`, from a log with this end. Internal.
+    ///
+    /// A node of another history may still run. It must share no id with what this one creates, or it would replicate the
+    /// records of one topic into another.
     #[doc(hidden)]
-    #[must_use]
-    pub fn mark_quorum_recovery(&self, end: LogEnd) -> Vec<Command> {
+    pub fn recover_quorum(&mut self, end: LogEnd, peer: PeerId) {
+        self.apply_batch(&self.mark_quorum_recovery(end));
+        self.skip_ids(IDS_SKIPPED * (1 + peer.0 % (1 << PEER_BITS)));
+    }
+
+    fn mark_quorum_recovery(&self, end: LogEnd) -> Vec<Command> {
         let prefix = History::of(end.index).prefix();
         // A cluster that was restored from a backup has the marks of the original.
         let earlier = self.features_with_prefix(prefix.clone());
@@ -99,7 +109,7 @@ mod tests {
     }
 
     fn recover(state: &mut MetadataState, end: LogEnd, peer: u64) -> RaftIndex {
-        state.apply_batch(&state.mark_quorum_recovery(end));
+        state.recover_quorum(end, PeerId(peer));
         end.recovered_index(PeerId(peer))
     }
 
@@ -123,6 +133,22 @@ mod tests {
             (end(rival, 1_003, 50), false),
         ] {
             assert_eq!(state.descends_from(log), is_continued, "{log:?}");
+        }
+    }
+
+    #[test]
+    fn histories_share_no_new_ids() {
+        let next_ids = |peer: Option<u64>| {
+            let mut state = MetadataState::default();
+            if let Some(peer) = peer {
+                recover(&mut state, end(RaftIndex(70), 3, 50), peer);
+            }
+            crate::image::decode(&crate::image::encode(&state)).unwrap().next_ids()
+        };
+        for [(group, peer), (later_group, later_peer)] in
+            [None, Some(1), Some(2)].map(next_ids).array_windows()
+        {
+            assert!(later_group.0 >= group.0 + IDS_SKIPPED && later_peer.0 >= peer.0 + IDS_SKIPPED);
         }
     }
 

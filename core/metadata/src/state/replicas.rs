@@ -132,6 +132,11 @@ impl MetadataState {
         self.last_peer.max(metadata.unwrap_or(0))
     }
 
+    /// Leaves this many Raft group ids and peer ids unused.
+    pub(crate) fn skip_ids(&mut self, count: u64) {
+        (self.last_group, self.last_peer) = (self.last_group + count, self.highest_peer() + count);
+    }
+
     fn allocate_peer_id(&mut self) -> PeerId {
         self.last_peer = self.highest_peer() + 1;
         PeerId(self.last_peer)

@@ -40,7 +40,8 @@ pub fn run(args: &RecoverQuorumArgs, as_json: bool) -> ExitCode {
 fn recover(args: &RecoverQuorumArgs) -> Result<Outcome, Failure> {
     let rejected = |error: RepairError| Failure::Refused(error.to_string());
     let _locks = lock(&args.data_dir).map_err(rejected)?;
-    let recovery = QuorumRecovery::plan(&OsDisk, &args.data_dir).map_err(rejected)?;
+    let recovery =
+        QuorumRecovery::plan(&OsDisk, &args.data_dir).map_err(|error| Failure::Refused(error.to_string()))?;
     let (node, (term, index)) = (recovery.node(), recovery.metadata_end);
     let voters = Vec::from_iter(recovery.voters.iter().map(|voter| voter.0));
     // The warning always goes to standard error, even with --yes.
@@ -50,7 +51,8 @@ fn recover(args: &RecoverQuorumArgs) -> Result<Outcome, Failure> {
          WARNING: node {node} is about to replace the voters {voters:?} of the metadata quorum.\n\
          - If a majority of them can return, start those nodes instead. Otherwise make sure that the lost ones stay off.\n\
          - Changes of topics, replicas, users and ACLs after that entry are LOST. Confirm only on ONE node, whose metadata \
-         log is the newest: it has the highest leader epoch, and then ends last.\n"
+         log is the newest: it has the highest leader epoch, and then ends last.\n\
+         - This cannot be undone. If the voters return after all, this node needs an empty data directory.\n"
     );
     if !args.yes && !confirm(&format!("node {node} takes over"), &mut io::stdin().lock())? {
         return Err(Failure::Refused("nothing was changed".to_owned()));

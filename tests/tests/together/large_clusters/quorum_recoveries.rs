@@ -84,27 +84,53 @@ fn a_recovery_that_other_nodes_have_joined_outlasts_a_second_one() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn former_voters_that_return_together_take_over_no_node() {
+fn a_single_recovered_node_displaces_no_majority_of_the_former_voters() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("returning-voters", options(5, &[]));
     cluster.wait_healthy(FORMATION_TIMEOUT);
     kill_at_once(&mut cluster, &[1, 2, 3, 4, 5]);
-    (1..=3).for_each(|node| cluster.spawn(node));
+    recover(&cluster, 5);
+    (1..=4).for_each(|node| cluster.spawn(node));
     cluster.wait("the majority creates a topic", FORMATION_TIMEOUT, |cluster| {
-        _ = cluster.try_command("topic create forgotten --replicas 1");
-        (1..=3).all(|node| cluster.view(node).is_some_and(|view| view.topics.contains_key("forgotten")))
+        _ = cluster.try_command("topic create later --replicas 1");
+        (1..=4).all(|node| cluster.view(node).is_some_and(|view| view.topics.contains_key("later")))
     });
-    recover(&cluster, 4);
-    cluster.allow_in_log("has given up with `cluster recover-quorum`");
-    cluster.spawn(4);
-    eventually("the former voters exit", FORMATION_TIMEOUT, || (1..=3).all(|node| cluster.has_exited(node)));
+    cluster.allow_in_log(SECOND_CONTROLLER);
+    cluster.spawn(5);
+    eventually("the recovered node exits", FORMATION_TIMEOUT, || cluster.has_exited(5));
+    cluster.allow_in_log(PREVIOUS_PROCESS_ERROR);
+    cluster.wipe(5);
     cluster.restart(5);
-    cluster.wait("the recovered quorum creates a topic", FORMATION_TIMEOUT, |cluster| {
-        _ = cluster.try_command("topic create t --replicas 1");
-        cluster
-            .view(5)
-            .is_some_and(|view| view.topics.contains_key("t") && !view.topics.contains_key("forgotten"))
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn former_voters_yield_to_a_recovered_quorum_with_several_voters() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("displaced-voters", options(7, &[]));
+    cluster.wait("there are five voters", FORMATION_TIMEOUT, |cluster| voters(cluster).len() == 5);
+    let former = voters(&cluster)[..3].to_vec();
+    let survivors = Vec::from_iter((1..=7).filter(|node| !former.contains(node)).take(3));
+    let all = cluster.ids();
+    kill_at_once(&mut cluster, &all);
+    recover(&cluster, *survivors.iter().max().unwrap());
+    survivors.iter().for_each(|node| cluster.spawn(*node));
+    wait_for_voters(&mut cluster, &survivors);
+    kill_at_once(&mut cluster, &survivors);
+    former.iter().for_each(|node| cluster.spawn(*node));
+    cluster.wait("the former voters create a topic", FORMATION_TIMEOUT, |cluster| {
+        _ = cluster.try_command("topic create forgotten --replicas 1");
+        former
+            .iter()
+            .all(|node| cluster.view(*node).is_some_and(|view| view.topics.contains_key("forgotten")))
     });
+    cluster.allow_in_log("has given up with `cluster recover-quorum`");
+    survivors.iter().for_each(|node| cluster.spawn(*node));
+    eventually("the former voters exit", 2 * FORMATION_TIMEOUT, || {
+        former.iter().all(|node| cluster.has_exited(*node))
+    });
+    wait_for_voters(&mut cluster, &survivors);
 }
 
 #[test]

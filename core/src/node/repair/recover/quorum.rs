@@ -20,6 +20,15 @@ use super::super::{Repair, RepairError, load_identity, restore_write_caches};
 use super::apply;
 use crate::metadata::image;
 
+/// The reason why the quorum cannot be recovered on a data directory.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PlanError {
+    #[error(transparent)]
+    Unreadable(#[from] RepairError),
+    #[error("{0}, so nothing was changed: use another node")]
+    Unusable(&'static str),
+}
+
 /// A planned recovery of the metadata quorum.
 pub(crate) struct QuorumRecovery<'a> {
     repair: Repair<'a>,
@@ -34,35 +43,34 @@ pub(crate) struct QuorumRecovery<'a> {
 
 impl<'a> QuorumRecovery<'a> {
     /// Reads a data directory. Changes no record.
-    pub(crate) fn plan(disk: &'a dyn Disk, data_dir: &'a Path) -> Result<Self, RepairError> {
+    pub(crate) fn plan(disk: &'a dyn Disk, data_dir: &'a Path) -> Result<Self, PlanError> {
         let identity = load_identity(disk, data_dir, None)?;
         let template = WalConfig::new(identity.wal_root(data_dir), identity.wal(ShardId(0)));
-        let identity = finish_switch(disk, data_dir, identity)?;
-        restore_write_caches(disk, data_dir, &identity, &template)?;
+        let identity = finish_switch(disk, data_dir, identity).map_err(RepairError::from)?;
+        restore_write_caches(disk, data_dir, &identity, &template).map_err(RepairError::from)?;
         let mut repair = Repair::read(disk, data_dir, &identity, &template)?;
         let Some((prefix, mut state)) = repair.metadata_prefix(&identity)? else {
-            return Err(RepairError::NoData(data_dir.to_owned()));
+            return Err(RepairError::NoData(data_dir.to_owned()).into());
         };
-        let unusable = |reason: &str| RepairError::MetadataLost(format!("{reason}; use another node"));
         // A new WAL would hide the corruption of an old one, and its replicas would vote again.
         let has_corrupt_wal = repair.wals.iter().any(|wal| !wal.damage.is_empty());
         if prefix.corruption.is_some() || has_corrupt_wal {
-            return Err(unusable("this node's WAL or metadata log is corrupt"));
+            return Err(PlanError::Unusable("this node's WAL or metadata log is corrupt"));
         }
         if crate::node::outdated::check(disk, data_dir).is_err() {
-            return Err(unusable("this data directory is marked as outdated"));
+            return Err(PlanError::Unusable("this data directory is marked as outdated"));
         }
         let (members, peer) = (state.metadata_replicas().clone(), prefix.state.peer);
         if members.of_node(identity.node).is_none_or(|own| own.peer != peer) {
-            return Err(unusable("this node is not a member of its cluster"));
+            return Err(PlanError::Unusable("this node is not a member of its cluster"));
         }
         let voters = chronik_raft::voters(&prefix.state.configuration).unwrap_or_default();
         let mut voters = Vec::from_iter(voters.into_iter().filter_map(|voter| members.node_of(voter)));
         voters.sort_unstable();
         let end = LogEnd { index: prefix.last_index, term: prefix.last_term(), offset: prefix.next_offset };
-        for command in [state.skip_producer_ids()].into_iter().chain(state.mark_quorum_recovery(end)) {
-            apply(&mut state, &command);
-        }
+        let skip = state.skip_producer_ids();
+        apply(&mut state, &skip);
+        state.recover_quorum(end, peer);
 
         let (metadata_end, index) = ((end.term, end.index), end.recovered_index(peer));
         let (term, offset) = (Term(prefix.highest_term.0 + TERM_INCREASE), prefix.next_offset);
