@@ -13,7 +13,9 @@ RUN CARGO_PROFILE_DIST_DEBUG=0 cargo build --profile dist --locked --package chr
 
 # core/deploy/image reads the user, variables, ports, volume and command of this stage. It cannot read quoted variables.
 FROM debian:bookworm-slim
-RUN useradd --system --uid 999 --home-dir /var/lib/chronik --create-home --shell /usr/sbin/nologin chronik
+# A user id that the platform assigns is in group 0.
+RUN useradd --system --uid 999 --home-dir /var/lib/chronik --create-home --shell /usr/sbin/nologin chronik \
+ && chgrp 0 /var/lib/chronik && chmod 775 /var/lib/chronik
 COPY --from=build /src/target/dist/chronik-server /usr/local/bin/chronik-server
 # For object stores and identity providers.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/

@@ -103,6 +103,13 @@ fn start(args: &StartArgs) -> Result<(), String> {
 /// Waits for the file of `--advertise-file`, and returns the address in it.
 fn read_address_file(path: &Path) -> Result<String, String> {
     let deadline = Deadline::after(ADDRESS_FILE_TIMEOUT);
+    if !path.exists() {
+        _ = writeln!(
+            std::io::stderr(),
+            "chronik-server: waiting for HOST:PORT in --advertise-file {}",
+            path.display()
+        );
+    }
     loop {
         let reason = match file::read(path, Latin1::InComments) {
             Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
