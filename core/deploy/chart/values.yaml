@@ -15,6 +15,8 @@ image:
   repository: localhost/chronik
   # Default: the chart's appVersion.
   tag: ""
+  # Pins the image, for example to sha256:0123…
+  digest: ""
   pullPolicy: IfNotPresent
   # Names of Secrets with credentials for the registry.
   pullSecrets: []
@@ -113,6 +115,10 @@ holdRollout: false
 rackFromZone: false
 # DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
+# Labels of every object of the chart, other than the pods and their volumes.
+commonLabels: {}
+# Time in which a node must hand over its leaderships and stop.
+terminationGracePeriodSeconds: 60
 
 # These values are copied into the pod or its container.
 serviceAccountName: ""
@@ -124,5 +130,6 @@ affinity: {}
 tolerations: []
 topologySpreadConstraints: []
 extraEnv: []
+envFrom: []
 extraVolumes: []
 extraVolumeMounts: []

@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 
 pub(crate) const PAGE: &str = "core/docs/kubernetes.md";
 const TEMPLATE: &str = "helm template chronik core/deploy/chart";
-const SECURED: &str = "--set security.enabled=true,security.tlsSecret=tls,security.usersSecret=users";
+pub(crate) const SECURED: &str =
+    "--set security.enabled=true,security.tlsSecret=tls,security.usersSecret=users";
 const APPLY: &str = "kubectl apply --dry-run=server --warnings-as-errors -o json -f -";
 /// Time limit for a cluster to become healthy on a busy machine.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(90);
@@ -248,6 +249,16 @@ fn check_platform_values(kubernetes: &Kubernetes) {
         assert_eq!(sized.node_config(1).shards, Some(shards), "{resources}");
         assert_eq!(sized.pod()["containers"][0]["resources"]["limits"]["memory"], memory, "{resources}");
     }
+
+    let common = render(
+        "--set commonLabels.team=data,image.tag=a,image.digest=sha256:ab,terminationGracePeriodSeconds=90,memory=1.5Gi \
+         --set 'storage.size=100G,envFrom[0].secretRef.name=store'",
+    );
+    assert!(common.0.iter().all(|object| object["metadata"]["labels"]["team"] == "data"));
+    let container = &common.pod()["containers"][0];
+    assert_eq!(container["image"], "localhost/chronik:a@sha256:ab");
+    assert_eq!(container["envFrom"][0]["secretRef"]["name"], "store");
+    assert_eq!(common.pod()["terminationGracePeriodSeconds"], 90);
 
     let required = "requiredDuringSchedulingIgnoredDuringExecution";
     let term = json!({ "topologyKey": "zone", "labelSelector": { "matchLabels": { "app": "other" } } });

@@ -4,6 +4,8 @@ use chronik_tests::kubernetes::{Kubernetes, items, text};
 use chronik_tests::lock;
 use serde_json::{Value, json};
 
+use crate::chart::SECURED;
+
 /// A chart that has two clusters as dependencies.
 const PARENT: &str = "
 apiVersion: v2
@@ -84,12 +86,23 @@ fn no_helm_command_stops_a_cluster() {
         check_no_second_pod_is_stopped(&release);
         check_pods_keep_their_settings(&release);
         check_rollback_deletes_no_node(&release);
+        kubernetes.assert_fails(
+            &release.upgrade("--set clusterDomain=cluster.locl"),
+            "clusterDomain cannot change",
+        );
+        check_failed_growth_keeps_what_its_pods_need(&release);
+        check_upgrades_without_the_stateful_set(&release);
         for flags in ["--set nameOverride=bus", "--set fullnameOverride=bus"] {
             kubernetes.assert_fails(&release.upgrade(flags), "with an empty one");
         }
+        kubernetes.run(&format!("helm uninstall chronik -n {namespace}"));
+        let install = format!("helm install chronik core/deploy/chart -n {namespace}");
+        kubernetes.assert_fails(&install, "would delete the pod of node 4");
+        kubernetes
+            .assert_fails(&format!("{install} --set replicas=5 {SECURED}"), "security.enabled cannot change");
     }
-    let renamed = Release::install(&kubernetes, "renamed", "--set nameOverride=chron");
-    kubernetes.assert_fails(&renamed.upgrade("--set nameOverride="), "select other pods");
+    let renamed = Release::install(&kubernetes, "renamed", "--set nameOverride=bus");
+    kubernetes.assert_fails(&renamed.upgrade("--set fullnameOverride=chronik-bus"), "select other pods");
     check_two_clusters_as_dependencies(&kubernetes);
 }
 
@@ -144,10 +157,36 @@ fn check_rollback_deletes_no_node(release: &Release) {
     assert_eq!(release.spec()["replicas"], 3);
 }
 
+/// Begins with three nodes, and ends with five.
+fn check_failed_growth_keeps_what_its_pods_need(release: &Release) {
+    let kubernetes = release.kubernetes;
+    release.wait_for_pods(3);
+    let growth = release
+        .upgrade("--set replicas=5 --set-json 'removedNodes=[]' --wait --timeout 2s --cleanup-on-fail");
+    kubernetes.assert_fails(&growth, "UPGRADE FAILED");
+    let history = kubernetes.run(&format!("helm history chronik -n {} --max 1 -o json", release.namespace));
+    let failed = serde_json::from_str::<Value>(&history).unwrap()[0]["revision"].as_u64().unwrap() as u32;
+    release.wait_for_pods(5);
+    assert!(release.node_file(5).contains("Node 5"));
+    kubernetes.assert_fails(&release.rollback(failed - 1), "no-rollback-to-fewer-than-4-nodes");
+    kubernetes.run(&release.rollback(failed));
+    assert_eq!(release.spec()["replicas"], 5);
+}
+
+/// The StatefulSet is deleted to enlarge the volumes. Ends without it.
+fn check_upgrades_without_the_stateful_set(release: &Release) {
+    let (kubernetes, namespace) = (release.kubernetes, release.namespace);
+    kubernetes.run(&format!("kubectl -n {namespace} scale statefulset chronik --replicas=0"));
+    kubernetes.assert_fails(&release.upgrade("--set replicas=3"), "would delete the pod of node 4");
+    kubernetes.run(&format!("kubectl -n {namespace} delete statefulset chronik --cascade=orphan"));
+    kubernetes.assert_fails(&release.upgrade("--set replicas=3"), "would delete the pod of node 4");
+    kubernetes.assert_fails(&release.upgrade(SECURED), "security.enabled cannot change");
+}
+
 fn check_two_clusters_as_dependencies(kubernetes: &Kubernetes) {
     kubernetes.run("mkdir -p shop/charts && cp -r core/deploy/chart shop/charts/chronik");
     kubernetes.write("shop/Chart.yaml", PARENT);
-    let values = "--set orders.enabled=true,orders.nameOverride=orders,events.fullnameOverride=events";
+    let values = "--set orders.enabled=true,events.fullnameOverride=events";
     kubernetes.run(&format!("helm install shop shop {values},events.enabled=false"));
     kubernetes.run(&format!("helm upgrade shop shop {values},events.enabled=true"));
     let sets = kubernetes.objects("default", "statefulsets");

@@ -89,6 +89,7 @@ fn volumes_are_replaced_enlarged_recovered_and_kept_as_documented() {
         "allowVolumeExpansion": true,
     });
     kubernetes.run(&format!("echo '{class}' | kubectl apply -f -"));
+    kubernetes.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted");
     let mut release = Release { kubernetes: &kubernetes, pods: Pods::new(&kubernetes, "default") };
     release.run(INSTALL);
     kubernetes.write("records", &String::from_iter((0..100).map(|number| format!("{number}\n"))));
@@ -113,7 +114,7 @@ fn volumes_are_replaced_enlarged_recovered_and_kept_as_documented() {
     release.run(INSTALL);
     release.assert_intact(&["five"]);
     release.run(uninstall);
-    release.run(documented("kubectl delete pvc,configmap --selector app.kubernetes.io/instance=chronik"));
+    release.run(documented("kubectl delete pvc,configmap --selector app.kubernetes.io/instance=chronik,app.kubernetes.io/name=chronik"));
     assert_eq!(kubernetes.objects("default", "pvc,configmaps"), Vec::<serde_json::Value>::new());
 }
 

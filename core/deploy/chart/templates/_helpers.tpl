@@ -1,7 +1,8 @@
 {{/* Name of the StatefulSet and of the bootstrap Service, and the prefix of all other names. */}}
 {{- define "chronik.name" -}}
-{{- $suffix := .Values.nameOverride | default "chronik" }}
-{{- .Values.fullnameOverride | default (contains $suffix .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $suffix)) }}
+{{- $suffix := .Values.nameOverride | default .Chart.Name }}
+{{- $isImplied := or (eq $suffix .Release.Name) (and (eq $suffix "chronik") (contains $suffix .Release.Name)) }}
+{{- .Values.fullnameOverride | default ($isImplied | ternary .Release.Name (printf "%s-%s" .Release.Name $suffix)) }}
 {{- end }}
 
 {{/* DNS suffix of the Services. */}}
@@ -18,9 +19,9 @@
 {{ .Values.security.enabled | ternary 9093 9092 }}
 {{- end }}
 
-{{/* Two clusters in one release differ in an override, so it is part of the selector. */}}
+{{/* Two clusters in one release differ in an override or an alias, so that is part of the selector. */}}
 {{- define "chronik.selector" -}}
-app.kubernetes.io/name: {{ .Values.fullnameOverride | default .Values.nameOverride | default "chronik" | quote }}
+app.kubernetes.io/name: {{ .Values.fullnameOverride | default .Values.nameOverride | default .Chart.Name | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
@@ -28,6 +29,9 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ include "chronik.selector" . }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{/* Name of the ConfigMap with the node files. It changes with their content. */}}

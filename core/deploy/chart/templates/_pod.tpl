@@ -14,7 +14,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  terminationGracePeriodSeconds: 60
+  terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 60 | int }}
   automountServiceAccountToken: false
   enableServiceLinks: false
   {{- range $key := list "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" "topologySpreadConstraints" }}
@@ -36,7 +36,8 @@ spec:
     {{- include "chronik.podSecurityContext" . | nindent 4 }}
   containers:
     - name: chronik
-      image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+      {{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) }}
+      image: {{ list $image .Values.image.digest | compact | join "@" | quote }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       command: [chronik-server]
       args:
@@ -111,6 +112,10 @@ spec:
         {{- with .Values.extraEnv }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+      {{- with .Values.envFrom }}
+      envFrom:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       ports:
         - {name: kafka, containerPort: {{ include "chronik.kafkaPort" . }}}
         - {name: raft, containerPort: 5001}

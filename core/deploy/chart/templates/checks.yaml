@@ -14,7 +14,7 @@
 
 {{- range .Values.removedNodes }}
 {{- if le (int .) $replicas }}
-{{- fail (printf "removedNodes lists node %d, which replicas=%d would run: lower replicas, or delete the node's old PersistentVolumeClaim and take it off the list" (int .) $replicas) }}
+{{- fail (printf "removedNodes lists node %d, which replicas=%d would run: lower replicas, or delete the node's old PersistentVolumeClaim and take it off the list (--set-json 'removedNodes=[]')" (int .) $replicas) }}
 {{- end }}
 {{- end }}
 

@@ -27,8 +27,8 @@ node-{{ add1 $index }}.toml: |
 {{- end }}
 {{- end -}}
 
-# Each version of the node files has its own ConfigMap, which outlives the next upgrade. A pod that a rollout has not
-# reached therefore restarts with the settings that it had, even if the new ones are invalid.
+# Each version of the node files has its own ConfigMap. A pod that a rollout has not reached therefore restarts with the
+# settings that it had, even if the new ones are invalid. As a hook, it outlives later upgrades and `--cleanup-on-fail`.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -37,7 +37,9 @@ metadata:
   labels:
     {{- include "chronik.labels" . | nindent 4 }}
   annotations:
-    helm.sh/resource-policy: keep
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook-weight: "1"
+    chronik/secured: {{ .Values.security.enabled | quote }}
 immutable: true
 data:
   {{- include "chronik.nodeFiles" . | trim | nindent 2 }}

@@ -8,7 +8,6 @@ metadata:
     {{- include "chronik.labels" . | nindent 4 }}
   annotations:
     chronik/secured: {{ .Values.security.enabled | quote }}
-    chronik/chart: {{ .Chart.Name | quote }}
     chronik/pod-checksum: {{ include "chronik.podChecksum" . | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
