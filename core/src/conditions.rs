@@ -70,7 +70,7 @@ impl NodeState<'_> {
             );
         }
         self.registry.add_conditions(node, &mut found);
-        self.balancer.add_conditions(&mut found);
+        self.balancer.add_conditions(node, &mut found);
         let stats: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
         let store_warnings = match self.store_url {
             Some(url) => TieringStats::warnings(url, &stats, self.shows_store_details),

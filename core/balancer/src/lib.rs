@@ -24,8 +24,10 @@ mod service;
 use std::collections::BTreeMap;
 
 use chronik_core_balancer_plan::Reason;
+#[doc(hidden)]
+pub use chronik_core_balancer_plan::status::MoveProgress;
+pub use chronik_core_balancer_plan::status::Request;
 use chronik_core_balancer_plan::status::Status;
-pub use chronik_core_balancer_plan::status::{MoveProgress, Request};
 use chronik_core_health::{Conditions, Kind};
 use chronik_core_metadata::balancer::{PartitionKey, PlacementHints};
 use chronik_core_metadata::requests::ControllerRequest;
@@ -280,7 +282,8 @@ impl Balancer {
         status
     }
 
-    /// Returns the stalled reassignments and, while the balancer is on, the goals that it cannot meet.
+    /// Returns the stalled reassignments and, while the balancer is on, the goals that it cannot meet. Internal.
+    #[doc(hidden)]
     #[must_use]
     pub fn conditions(&self, snapshot: &Snapshot) -> Conditions {
         let (mut conditions, problems) =

@@ -194,12 +194,13 @@ impl Service {
             .collect()
     }
 
-    /// Adds the health conditions of [`Balancer::conditions`].
-    pub fn add_conditions(&self, conditions: &mut Conditions) {
+    /// Adds the health conditions of the balancer. They already name this node.
+    pub fn add_conditions(&self, _node: i32, conditions: &mut Conditions) {
         self.published.load().iter().for_each(|published| conditions.merge(&published.conditions));
     }
 
-    /// Returns the first running reassignments, on the active controller.
+    /// Returns the first running reassignments, on the active controller. Internal.
+    #[doc(hidden)]
     #[must_use]
     pub fn reassignments(&self, count_max: usize) -> Vec<MoveProgress> {
         let published = self.published.load();

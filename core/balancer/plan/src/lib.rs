@@ -11,6 +11,7 @@
 #![warn(unreachable_pub)]
 
 mod bounds;
+#[doc(hidden)]
 pub mod commands;
 mod counts;
 mod heavy;
@@ -61,6 +62,7 @@ pub struct Node {
     /// The bytes of replicas that are leaving, or whose files may not be deleted yet. They make no room for others.
     pub leaving_bytes: f64,
     /// The use up to which the disk may be filled although it is above its limit. Only commands set it.
+    #[doc(hidden)]
     pub allowance_bytes: f64,
 }
 
@@ -84,6 +86,7 @@ pub struct Partition {
     /// The Raft group id, which determines the shard on each node.
     pub group: u64,
     /// The number of its topic, counted from 0, if that is to be spread.
+    #[doc(hidden)]
     pub topic: Option<usize>,
     /// The positions of its nodes in [`Cluster::nodes`], the leader first.
     pub replicas: Vec<usize>,

@@ -35,12 +35,15 @@ pub struct Status {
     /// The last moves that have ended, the newest first.
     pub recent: Vec<EndedMove>,
     /// The number of running reassignments, including those of commands and admin clients.
+    #[doc(hidden)]
     pub reassignment_count: usize,
     /// The first of them: those that are held up, and then the oldest.
+    #[doc(hidden)]
     pub reassignments: Vec<MoveProgress>,
 }
 
-/// A running reassignment.
+/// A running reassignment. Internal.
+#[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
