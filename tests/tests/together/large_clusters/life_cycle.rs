@@ -136,7 +136,7 @@ fn a_throttled_move_of_an_operator_shows_its_bytes_and_its_rate() {
     cluster.fill("t", 0, 1_000, 20_000);
     cluster.reassign("t", &[1, 2, 4]);
     cluster.wait("the status shows a part of the bytes, and a rate", FORMATION_TIMEOUT, |cluster| {
-        let one = status(cluster)["reassignments"][0].take();
+        let one = status(cluster)["reassignments"][0].clone();
         let [copied, all, rate] =
             ["copied_bytes", "bytes", "bytes_per_second"].map(|field| one[field].as_u64());
         Some(0) < copied && copied < all && rate > Some(0) && one["waits_for"] == "a replication throttle"
