@@ -197,7 +197,7 @@ fn stuck_error(stuck: &[(String, Obstacle)], begun: Option<(i32, usize)>) -> Fai
                 "no other node has the disk space for {replicas}: free space on the other nodes, or add a node (cluster add)"
             ),
             Obstacle::AbsentNode(id) => format!(
-                "node {id} could take {replicas}, but is down or impaired: bring it back, or drain it too if it is gone for good, and \
+                "node {id} could take {replicas}, but is down or impaired: restore it, or drain it too if it is permanently lost, and \
                  then run this command again"
             ),
         }

@@ -23,10 +23,9 @@ pub(super) struct ShrinkWarnings(BTreeMap<String, usize>);
 impl ShrinkWarnings {
     /// Prints the warnings for these moves that have not been printed yet.
     pub(super) fn print(&mut self, client: &mut Client, view: &View, moves: &[Move]) {
-        for one in moves {
+        for one in moves.iter().filter(|one| one.shrunk_partition(view).is_some()) {
             let (topic, count) = (&one.topic, one.replicas.len());
-            let shrinks = view.partition(topic, one.index).is_some_and(|known| count < known.target().len());
-            if !shrinks || self.0.get(topic).is_some_and(|checked| *checked <= count) {
+            if self.0.get(topic).is_some_and(|checked| *checked <= count) {
                 continue;
             }
             self.0.insert(topic.clone(), count);

@@ -29,6 +29,11 @@ impl Move {
     fn new(partition: &Partition, replicas: Vec<i32>) -> Self {
         Self { topic: partition.topic.clone(), index: partition.index, replicas }
     }
+
+    /// Returns the move's partition if the move lowers its replication factor.
+    pub(super) fn shrunk_partition<'a>(&self, view: &'a View) -> Option<&'a Partition> {
+        view.partition(&self.topic, self.index).filter(|known| self.replicas.len() < known.target().len())
+    }
 }
 
 /// The plan of a drain.
@@ -96,10 +101,8 @@ pub(super) fn withhold_avoidable_shrinks(
     absent.retain(|id| *id != node && !view.nodes[id].is_draining);
     let mut withheld = Vec::new();
     moves.retain(|one| {
-        let shrinking =
-            view.partition(&one.topic, one.index).filter(|known| one.replicas.len() < known.target().len());
-        let Some((partition, taker)) = shrinking.zip(absent.iter().find(|id| !one.replicas.contains(id)))
-        else {
+        let taker = absent.iter().find(|id| !one.replicas.contains(id));
+        let Some((partition, taker)) = one.shrunk_partition(view).zip(taker) else {
             return true;
         };
         withheld.push((partition.name(), Obstacle::AbsentNode(*taker)));
