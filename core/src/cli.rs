@@ -16,6 +16,7 @@ use crate::config::cli::{ClientArgs, ClusterArgs, LogCommand, StartArgs, StoreAr
 
 const WAIT: &str = "wait";
 const ADVERTISE_FILE: &str = "advertise-file";
+const CHECK: &str = "check";
 const RECOVER_PARTITIONS: &str = "recover-partitions";
 const RECOVER_QUORUM: &str = "recover-quorum";
 
@@ -63,6 +64,8 @@ pub enum Invocation {
     RecoverQuorum(RecoverQuorumArgs, bool),
     /// `start --advertise-file`.
     StartWithAddressFile(Box<StartArgs>, PathBuf),
+    /// `start --check`.
+    CheckSettings(Box<StartArgs>),
     /// `cluster health --wait`.
     WaitForHealth(Box<ClusterArgs>),
 }
@@ -78,7 +81,11 @@ impl Invocation {
         let advertise_file = clap::Arg::new(ADVERTISE_FILE).long(ADVERTISE_FILE).value_name("FILE").value_parser(clap::value_parser!(PathBuf)).help(
             "Wait up to a minute for this file, and use the HOST:PORT in it instead of --advertise. For a container whose mapped port is known only after its start",
         );
-        let command = change_subcommand(Cli::command(), "start", |start| start.arg(advertise_file.clone()));
+        let check = clap::Arg::new(CHECK).long(CHECK).action(clap::ArgAction::SetTrue).conflicts_with(ADVERTISE_FILE).help(
+            "Only check the settings and the files that they name, and exit. Changes nothing, and works while the node is running",
+        );
+        let command =
+            change_subcommand(Cli::command(), "start", |start| start.args([&advertise_file, &check]));
         change_subcommand(command, "cluster", |cluster| {
             change_subcommand(cluster, "health", |health| health.arg(wait.clone()))
                 .subcommand(recover.clone())
@@ -92,13 +99,14 @@ impl Invocation {
     /// If the command line is invalid, or asks for the help or the version.
     pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let matches = Self::command().try_get_matches_from(with_default_command(args))?;
-        if let Some(flags) = matches.subcommand_matches("start")
-            && let Some(path) = flags.get_one::<PathBuf>(ADVERTISE_FILE)
-        {
-            return Ok(Self::StartWithAddressFile(
-                Box::new(StartArgs::from_arg_matches(flags)?),
-                path.clone(),
-            ));
+        if let Some(flags) = matches.subcommand_matches("start") {
+            let args = || StartArgs::from_arg_matches(flags).map(Box::new);
+            if let Some(path) = flags.get_one::<PathBuf>(ADVERTISE_FILE) {
+                return Ok(Self::StartWithAddressFile(args()?, path.clone()));
+            }
+            if flags.get_flag(CHECK) {
+                return Ok(Self::CheckSettings(args()?));
+            }
         }
         let cluster = matches.subcommand_matches("cluster");
         if let Some(flags) = cluster.and_then(|cluster| cluster.subcommand_matches(RECOVER_QUORUM)) {

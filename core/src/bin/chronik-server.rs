@@ -11,10 +11,11 @@ use chronik_core::commands::{cluster, config, store};
 use chronik_core::config::cli::{CONFIG_VARIABLE, LogCommand, RepairArgs, StartArgs};
 use chronik_core::config::server::{self, LogFormat, ServerConfig};
 use chronik_core::node;
+use chronik_core::node::start::StartError;
 use chronik_core::node::{dump, repair};
 use chronik_core_cli::security::args::SecurityCommand;
 use chronik_core_cli::{consume, group, produce, security, topic};
-use chronik_net::rt::panics;
+use chronik_net::rt::{panics, signal};
 use chronik_net_client::client::Deadline;
 use chronik_text::file::{self, Latin1};
 use chronik_text::path::expand_home;
@@ -38,6 +39,9 @@ fn main() -> ExitCode {
             }
             Err(message) => return fail(&message),
         },
+        Invocation::CheckSettings(args) => {
+            return check_settings(&args).map_or_else(|message| fail(&message), |()| ExitCode::SUCCESS);
+        }
         Invocation::WaitForHealth(args) => return chronik_core_cli::cluster::wait_for_health(&args),
         Invocation::RecoverQuorum(args, as_json) => return cluster::recover_quorum::run(&args, as_json),
         Invocation::RecoverPartitions(parsed) => {
@@ -95,13 +99,27 @@ fn repair_log(args: &RepairArgs) -> ExitCode {
 }
 
 fn start(args: &StartArgs) -> Result<(), String> {
+    stop_on_signals()?;
     let config = configuration(args)?;
     log_to_stderr(&config)?;
     node::run(&config).map_err(|error| error.to_string())
 }
 
+fn check_settings(args: &StartArgs) -> Result<(), String> {
+    let config = configuration(args)?;
+    log_to_stderr(&config)?;
+    node::settings::check(&config).map_err(|error| error.to_string())?;
+    writeln!(std::io::stdout(), "the settings of node {} are valid", config.node_id)
+        .map_err(|error| error.to_string())
+}
+
+fn stop_on_signals() -> Result<(), String> {
+    signal::exit_until_listening().map_err(|error| StartError::Signals(error).to_string())
+}
+
 /// Waits for the file of `--advertise-file`, and returns the address in it.
 fn read_address_file(path: &Path) -> Result<String, String> {
+    stop_on_signals()?;
     let deadline = Deadline::after(ADDRESS_FILE_TIMEOUT);
     if !path.exists() {
         _ = writeln!(

@@ -27,6 +27,8 @@ mod permissions;
 pub mod repair;
 mod repaired;
 #[doc(hidden)]
+pub mod settings;
+#[doc(hidden)]
 pub mod shard_task;
 mod shards;
 #[doc(hidden)]

@@ -22,11 +22,8 @@ use chronik_net::rt::executor::{Runtime, SHARDS_MAX, ShardsError, usable_cpu_cou
 use chronik_net::rt::preflight::{self, PreflightError};
 use chronik_net_client::local_admin::AdminAdvertisements;
 use chronik_security::tls::is_for_host;
-use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::{Disk, FlooredDisk, OsDisk, PinnedPath, create_dirs_durably};
-use chronik_wal::identity::{
-    Identity, IdentityError, identity_path, new_directory_id, reject_kafka_directory,
-};
+use chronik_wal::identity::{Identity, IdentityError, identity_path, new_directory_id};
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FilesError, PoolLimits, ReadCache};
 use chronik_wal::reshard::ReshardError;
@@ -41,15 +38,14 @@ use super::descriptors::{DescriptorBudget, TooFewDescriptors};
 use super::disk::DescriptorRetryDisk;
 use super::memory::MemoryBudget;
 use super::outdated::Outdated;
+use super::settings::OpenedSettings;
 use super::wal_dir::{self, WalLocationError};
 use super::{copy_on_write, disk_budget};
 use crate::admin::{AdminEndpoint, EndpointSecurity};
 use crate::config::endpoint::Endpoint;
-use crate::config::server::security::{LinksMode, SecurityConfig};
+use crate::config::server::security::LinksMode;
 use crate::config::server::{Listener, ServerConfig};
 use crate::metadata::freshness::Freshness;
-use crate::metadata::initial_users;
-use crate::metadata::security::CredentialChange;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
@@ -61,20 +57,17 @@ use crate::shard::open::OpenError;
 use crate::shard::{ShardLimits, TieringLimits};
 
 /// Name of the peer port in messages.
-const RAFT_LISTENER: &str = "raft";
+pub(super) const RAFT_LISTENER: &str = "raft";
 
 /// Maximum number of WALs recovered in parallel. More brings no benefit, because the disk is the bottleneck.
 const RECOVERY_THREADS_MAX: usize = 8;
 
-/// Number of cores for which one thread serves the object store.
-const CORES_PER_STORE_THREAD: usize = 4;
-
 /// The name of the admin port in messages.
-const ADMIN_LISTENER: &str = "admin";
+pub(super) const ADMIN_LISTENER: &str = "admin";
 
 /// The names of the other HTTP ports in messages.
-const CONSOLE_LISTENER: &str = "console";
-const REGISTRY_LISTENER: &str = "registry";
+pub(super) const CONSOLE_LISTENER: &str = "console";
+pub(super) const REGISTRY_LISTENER: &str = "registry";
 
 /// The reason why a node cannot start. Each message is one line and includes the fix.
 #[derive(Debug, thiserror::Error)]
@@ -200,27 +193,12 @@ pub struct OpenedNode {
 /// # Errors
 /// The first problem that prevents startup.
 pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
-    super::cores::restrict_to(&config.cores).map_err(StartError::Shard)?;
-    super::heap::configure();
-    let runtime = choose_runtime(config)?;
-    let (mut reloaders, mut security) = CertificateReloaders::open(&config.security)?;
+    let OpenedSettings { runtime, mut reloaders, mut security, store, sources, initial_users } =
+        OpenedSettings::open(config)?;
     let freshness = Arc::new(Freshness::new(config.security.authorization.is_some()));
     security.recency = freshness.clone();
     security.audit.counts.register_listeners(config.listeners.keys());
-    let security = Arc::new(security);
-    let store_threads = usable_cpu_count().div_ceil(CORES_PER_STORE_THREAD);
-    let store = config
-        .store
-        .as_ref()
-        .map(|store| Store::open(&store.settings, store_threads))
-        .transpose()?
-        .map(Arc::new);
-    let sources = Sources::read(&config.mirrors).map_err(StartError::Mirror)?;
-    config
-        .wal_dir
-        .iter()
-        .chain([&config.data_dir])
-        .try_for_each(|path| reject_kafka_directory(&OsDisk, path))?;
+    let (security, store) = (Arc::new(security), store.map(Arc::new));
     let permission_warnings = super::permissions::create_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
@@ -270,7 +248,6 @@ pub fn open(config: &ServerConfig) -> Result<OpenedNode, StartError> {
     let read_cache = files.read_cache().clone();
     memory.fit_read_cache(&read_cache);
     let scheduler = Arc::new(IoScheduler::new(shards));
-    let initial_users = read_initial_users(&config.security)?;
     let setup = DataSetup {
         first_users: initial_users,
         recency: freshness,
@@ -369,27 +346,6 @@ fn mark_store_use(
         updated_identity.store(disk, &config.data_dir)?;
     }
     Ok(updated_identity)
-}
-
-/// Reads the initial users of a new cluster.
-fn read_initial_users(config: &SecurityConfig) -> Result<Vec<CredentialChange>, StartError> {
-    let Some(path) = &config.first_users else { return Ok(Vec::new()) };
-    let text = file::read(path, Latin1::InComments).map_err(|error| error.to_string());
-    let users = text.and_then(|text| initial_users::parse(&text));
-    users.map_err(|reason| StartError::InitialUsers { path: path.clone(), why: reason })
-}
-
-/// Returns the configured I/O runtime, or the best one that the machine supports.
-fn choose_runtime(config: &ServerConfig) -> Result<Runtime, StartError> {
-    if let Some(runtime) = config.runtime {
-        preflight::check_machine(runtime)?;
-        return Ok(runtime);
-    }
-    let (runtime, reason) = preflight::choose_runtime()?;
-    if let Some(reason) = reason {
-        tracing::info!("using the epoll runtime, which is as safe as io_uring but slightly slower: {reason}");
-    }
-    Ok(runtime)
 }
 
 /// Reads the identity of the data directory, or creates a new one.

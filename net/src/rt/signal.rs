@@ -4,10 +4,15 @@
 //! An OS thread named `signals` receives the signals and passes the first one to a callback. The callback
 //! typically sends a message to the shards' mailboxes, which any thread may do.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::{io, thread};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
+
+/// Whether [`listen`] has yet to be called.
+static IS_STARTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
 
 /// The thread that waits for signals. Keep it until the process exits, because no signal is handled after it
 /// is dropped.
@@ -23,6 +28,21 @@ fn exit_code(signal: i32) -> i32 {
     128 + signal
 }
 
+/// Makes SIGTERM and SIGINT end the first process of a container until [`listen`] is called. The kernel would drop them, whereas
+/// they end any other process. Internal.
+///
+/// # Errors
+/// If the handlers cannot be registered.
+#[doc(hidden)]
+pub fn exit_until_listening() -> io::Result<()> {
+    if std::process::id() == 1 {
+        for signal in [SIGTERM, SIGINT] {
+            signal_hook::flag::register_conditional_shutdown(signal, exit_code(signal), IS_STARTING.clone())?;
+        }
+    }
+    Ok(())
+}
+
 /// Starts handling signals. `on_shutdown` runs once on the signal thread, with the name of the signal that
 /// requested the shutdown. `on_hangup` runs for each SIGHUP.
 ///
@@ -33,6 +53,7 @@ pub fn listen(
     on_hangup: impl Fn() + Send + 'static,
 ) -> io::Result<SignalThread> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
+    IS_STARTING.store(false, Ordering::SeqCst);
     let handle = signals.handle();
     let thread = thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let mut on_shutdown = Some(on_shutdown);

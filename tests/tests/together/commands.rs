@@ -388,3 +388,49 @@ fn a_node_advertises_the_address_that_is_written_after_its_start() {
         },
     );
 }
+
+#[test]
+fn a_check_of_the_settings_finds_what_a_start_would_and_changes_nothing() {
+    let directory = chronik_tests::paths::scratch("check-settings");
+    std::fs::write(directory.path().join("file"), "nonsense").unwrap();
+    let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let check = |flags: &str| {
+        let mut command = Command::new(server_binary());
+        command.args(["start", "--check", "--kafka", &occupied.local_addr().unwrap().to_string()]);
+        let output = command.args(flags.split_whitespace()).current_dir(directory.path()).output().unwrap();
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let (code, output) = check("--data-dir new/data");
+    assert!(code == Some(0) && output.starts_with("the settings of node 1 are valid\n"), "{output}");
+    for (flags, expected) in [
+        ("--kafka-config log.retention.hour=1", "log.retention.hours"),
+        ("--config missing.toml", "missing.toml"),
+        ("--tls-certificate file --tls-key file --tls-admin true", "admin endpoint"),
+        ("--first-users file", "file: "),
+        ("--data-dir file/data", "file/data"),
+        ("--admin 192.0.2.1:9644", "192.0.2.1"),
+        ("--cores 1000", "1000"),
+    ] {
+        let (code, output) = check(flags);
+        assert!(code == Some(1) && output.contains(expected), "{flags}: {output}");
+    }
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
+}
+
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn sigterm_ends_a_node_that_is_starting_as_the_first_process_of_a_container() {
+    if !chronik_tests::container::is_permitted() {
+        return;
+    }
+    let directory = chronik_tests::paths::scratch("first-process");
+    let mut command = Command::new("unshare");
+    command.args(["--pid", "--fork", "--kill-child"]).arg(server_binary());
+    command.args(["start", "--advertise-file", "address"]).current_dir(directory.path());
+    let mut unshare = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = BufReader::new(unshare.stderr.take().unwrap()).lines();
+    assert!(log.next().unwrap().unwrap().contains("waiting for HOST:PORT"));
+    let node = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", unshare.id())).unwrap();
+    Command::new("sh").args(["-c", &format!("kill {node}")]).status().unwrap();
+    assert_eq!(unshare.wait().unwrap().code(), Some(143));
+}
