@@ -4,6 +4,7 @@
 //! GET /metrics                     Prometheus text (prometheus.rs)
 //! GET /metrics/clients             the metrics that clients push (client_metrics.rs)
 //! GET /health, /health/live|ready  200 or 503, with the reasons in JSON (health.rs)
+//! GET /health/safe-to-stop?wait_s= 200 or 503: whether a majority needs this node (safe_stop.rs)
 //! GET /v1/status                   summary of the node (status.rs)
 //! GET /v1/cluster                  nodes, metadata quorum, peer connections (cluster.rs)
 //! GET /v1/partitions?after=&limit= partitions of this node, paginated
@@ -38,6 +39,7 @@ mod process;
 mod prometheus;
 mod raft_metrics;
 mod request;
+mod safe_stop;
 mod security_metrics;
 mod services;
 mod shares;
@@ -54,7 +56,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use arc_swap::ArcSwap;
 use chronik_core_mirror::Mirrors;
 use chronik_core_registry::Registry;
-use chronik_core_web::http::{ClientInfo, Limits, Server, Site};
+use chronik_core_web::http::{ClientInfo, Limits, Server, Site, Workload};
 use chronik_core_web::{Authenticator as _, http};
 use chronik_net::acceptor::{AcceptorStats, BoundListener};
 use chronik_net::rt::clock;
@@ -178,6 +180,11 @@ impl Site for State {
         }
     }
 
+    fn workload(&self, request: &http::Request) -> Workload {
+        let may_wait = GetRequest::from_http(request).is_ok_and(|request| request.path() == safe_stop::PATH);
+        if may_wait { Workload::Slow } else { Workload::Ordinary }
+    }
+
     fn respond(&self, request: &http::Request, client: &ClientInfo) -> http::Response {
         GetRequest::from_http(request)
             .map_or_else(|rejection| rejection, |get_request| route(self, &get_request, client))
@@ -248,6 +255,7 @@ fn route(state: &State, get_request: &GetRequest, client: &ClientInfo) -> Respon
         "/health" => return health::live_and_ready(state),
         "/health/live" => return health::live(state),
         "/health/ready" => return health::ready(state),
+        safe_stop::PATH => return safe_stop::respond(state, get_request),
         "/" if !state.endpoint_security.is_enabled() => return Response::json(200, &status::index()),
         "/" | "/metrics" | "/v1/status" | "/v1/cluster" | "/v1/partitions" | "/v1/groups"
         | "/v1/transactions" | "/metrics/clients" => {}

@@ -31,7 +31,7 @@ pub(super) fn index() -> Value {
     json!({
         "server": "chronik",
         "version": env!("CARGO_PKG_VERSION"),
-        "paths": ["/metrics", "/metrics/clients", "/health", "/health/live", "/health/ready", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups", "/v1/transactions"],
+        "paths": ["/metrics", "/metrics/clients", "/health", "/health/live", "/health/ready", "/health/safe-to-stop", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups", "/v1/transactions"],
     })
 }
 

@@ -222,6 +222,18 @@ fn lost_majority_reason_lists_the_unreachable_nodes() {
 }
 
 #[test]
+fn a_voter_is_safe_to_stop_unless_it_completes_the_majority() {
+    for (nodes_up, expected) in [(&[2, 3][..], 200), (&[2], 503), (&[], 200)] {
+        let test_node = node_in_three_node_cluster("follower", nodes_up);
+        let (status, body) = test_node.json("/health/safe-to-stop");
+        assert_eq!((status, &body["safe_to_stop"]), (expected, &(expected == 200).into()), "{body}");
+        for wait in ["soon", "-1", "3601"] {
+            assert_eq!(test_node.get(&format!("/health/safe-to-stop?wait_s={wait}")).0, 400);
+        }
+    }
+}
+
+#[test]
 fn problems_on_other_nodes_are_warnings_and_keep_the_node_ready() {
     let (status, body) = node_in_three_node_cluster("leader", &[2]).json("/health/ready");
     assert_eq!((status, &body["reasons"]), (200, &serde_json::json!([])));

@@ -74,7 +74,7 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     let admin_endpoint = Page::load("core/docs/admin-endpoint.md");
     let get = |url: &str| run(url, Command::new("curl").args(["--fail", "--silent", "--show-error", url]));
     let urls = admin_endpoint.rows_after("# Admin endpoint");
-    assert_eq!(urls.len(), 10);
+    assert_eq!(urls.len(), 11);
     let responses: Vec<String> = urls.iter().map(|row| get(row[0].trim_matches('`'))).collect();
     let types = responses[0].lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     for (series, kind) in types {
