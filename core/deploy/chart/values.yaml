@@ -110,6 +110,9 @@ onePodPerHost: true
 minReadySeconds: 10
 # Whether an upgrade leaves the pods running, so that each gets the new values only when you delete it.
 holdRollout: false
+# Whether an upgrade does without the pod NAME-settings-check, which tries a new image or new settings before any node gets them.
+# Set this if that pod cannot run or end, as under an exhausted quota, or with the image of version 0.1.0.
+skipSettingsCheck: false
 # Whether each node's rack is the zone of its host, so that replicas are spread over zones. Needs Kubernetes 1.35, or
 # 1.34 with the feature gate PodTopologyLabelsAdmission; otherwise the nodes have no rack.
 rackFromZone: false
@@ -117,7 +120,7 @@ rackFromZone: false
 clusterDomain: cluster.local
 # Labels of every object of the chart, other than the pods and their volumes.
 commonLabels: {}
-# Time in which a node must hand over its leaderships and stop.
+# Time in which a node must stop. All but 15 seconds of it may pass in waiting for other nodes that are restarting.
 terminationGracePeriodSeconds: 60
 
 # These values are copied into the pod or its container.

@@ -25,6 +25,12 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// The kinds of objects that a pod uses.
 const KINDS: &str = "pods,services,configmaps,secrets,persistentvolumeclaims";
 
+/// The label that only the pods of a StatefulSet have.
+const NODE_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+
+/// The host number of a pod whose name has no ordinal.
+const OTHER_HOST: usize = 200;
+
 /// The running pods of a namespace.
 #[derive(Debug)]
 pub struct Pods<'a> {
@@ -48,10 +54,13 @@ impl<'a> Pods<'a> {
     pub fn start_and_stop(&mut self) -> Vec<Value> {
         let get = format!("kubectl -n {} get", self.namespace);
         self.kubernetes.wait_for(&format!(
-            "replicas=$({get} statefulsets -o 'jsonpath={{..spec.replicas}}') && [ $({get} pods -o name | wc -l) = ${{replicas:-0}} ]"
+            "replicas=$({get} statefulsets -o 'jsonpath={{..spec.replicas}}') && [ $({get} pods -l {NODE_LABEL} -o name | wc -l) = ${{replicas:-0}} ]"
         ));
         let objects = self.kubernetes.objects(self.namespace, KINDS);
-        let pods: Vec<&Value> = objects.iter().filter(|object| object["kind"] == "Pod").collect();
+        let pods: Vec<&Value> = objects
+            .iter()
+            .filter(|object| object["kind"] == "Pod" && object["metadata"]["labels"][NODE_LABEL].is_string())
+            .collect();
         let deleted =
             self.running.extract_if(.., |_, (.., uid)| pods.iter().all(|pod| pod["metadata"]["uid"] != *uid));
         stop_together(deleted.map(|(_, running)| running).collect());
@@ -82,11 +91,47 @@ impl<'a> Pods<'a> {
         Container::run(&bundle, &config)
     }
 
-    /// Like [`Self::start_and_stop`], and waits until all pods pass their probes.
+    /// Runs a line with a Helm command, and meanwhile the pods of its hooks. Returns its output, or if it has failed, its error with the
+    /// logs of those pods.
+    ///
+    /// # Errors
+    /// If the line fails.
+    pub fn run_helm(&self, line: &str) -> Result<String, String> {
+        let kubectl = format!("kubectl -n {}", self.namespace);
+        let (mut helm, mut logs) = (self.kubernetes.shell(line), String::new());
+        let output = std::thread::scope(|scope| {
+            let helm = scope.spawn(move || helm.output().expect("sh starts"));
+            while !helm.is_finished() {
+                let pods = self.kubernetes.objects(self.namespace, "pods");
+                let is_new_hook = |pod: &&Value| {
+                    pod["metadata"]["annotations"]["helm.sh/hook"].is_string()
+                        && pod["status"]["phase"] == "Pending"
+                };
+                for pod in pods.iter().filter(is_new_hook).map(name) {
+                    let (has_succeeded, log) = self.run_to_completion(pod);
+                    logs += &log;
+                    let patch =
+                        json!({ "status": { "phase": if has_succeeded { "Succeeded" } else { "Failed" } } });
+                    self.kubernetes.run(&format!(
+                        "{kubectl} patch pod {pod} --subresource=status --type=merge -p '{patch}'"
+                    ));
+                }
+                std::thread::sleep(super::POLL_INTERVAL);
+            }
+            helm.join().expect("sh starts")
+        });
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => Err(format!("{}{logs}", String::from_utf8_lossy(&output.stderr))),
+        }
+    }
+
+    /// Like [`Self::start_and_stop`], and waits until all pods pass their probes, and would stop without a delay.
     pub fn sync(&mut self) {
         let pods = self.start_and_stop();
-        for (pod, probe) in pods.iter().flat_map(|pod| [(pod, "livenessProbe"), (pod, "readinessProbe")]) {
-            let get = &container(pod)[probe]["httpGet"];
+        let probes = ["/livenessProbe/httpGet", "/readinessProbe/httpGet", "/lifecycle/preStop/httpGet"];
+        for (probe, pod) in probes.into_iter().flat_map(|probe| pods.iter().map(move |pod| (probe, pod))) {
+            let get = container(pod).pointer(probe).expect("the pod has the probe");
             let (scheme, port) = (text(&get["scheme"]), port(pod, &get["port"]));
             let url = format!("{scheme}://{}:{port}{}", address(pod), text(&get["path"]));
             // The kubelet does not verify the certificate either.
@@ -272,7 +317,7 @@ fn container(pod: &Value) -> &Value {
 }
 
 fn ordinal(pod: &Value) -> usize {
-    name(pod).rsplit('-').next().and_then(|number| number.parse().ok()).expect("a pod of a StatefulSet")
+    name(pod).rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(OTHER_HOST)
 }
 
 fn address(pod: &Value) -> String {

@@ -278,13 +278,12 @@ fn block_containing(part: &str) -> Vec<String> {
 
 /// Runs a command as the page shows it. `pods` takes the kubelet's part in `helm` and `kubectl exec`.
 pub(crate) fn run_documented_command(kubernetes: &Kubernetes, pods: &mut Pods, line: &str) -> String {
-    let Some((kubectl, pod_command)) = line.split_once(" -- ") else {
-        let printed = kubernetes.run(line);
-        if line.starts_with("helm ") {
-            pods.sync();
-        }
+    if line.starts_with("helm ") {
+        let printed = pods.run_helm(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        pods.sync();
         return printed;
-    };
+    }
+    let Some((kubectl, pod_command)) = line.split_once(" -- ") else { return kubernetes.run(line) };
     let (pod_command, input) =
         pod_command.split_once(" < ").map_or((pod_command, None), |(rest, file)| (rest, Some(file)));
     let (pod, words) =
@@ -323,7 +322,39 @@ fn check_cluster_grows_and_shrinks(kubernetes: &Kubernetes) {
     assert_eq!(run_line(&format!("{exec_prefix} cluster health")), "healthy\n");
     assert!(!run_line(&format!("{exec_prefix} cluster status")).contains("chronik-4"));
     assert_eq!(run_line(&format!("{exec_prefix} consume t --from beginning --until-end")), "one\n");
+    check_invalid_settings_reach_no_node(kubernetes, &pods);
     pods.stop();
+}
+
+/// Kubernetes gives the StatefulSet's template to every pod that it recreates, so that template must not change.
+fn check_invalid_settings_reach_no_node(kubernetes: &Kubernetes, pods: &Pods) {
+    let spec = || kubernetes.objects("default", "statefulsets")[0]["spec"].clone();
+    let (before, upgrade) = (spec(), "helm upgrade chronik core/deploy/chart --reuse-values");
+    let growth = "--set replicas=5 --set-json 'removedNodes=[]'";
+    for (flags, expected) in [
+        (r"--set 'config.log\.retention\.hour=24'", "log.retention.hours"),
+        ("--set 'extraEnv[0].name=CHRONIK_LOG_FORMAT,extraEnv[0].value=jsno'", "jsno"),
+        (r#"--set 'nodeFile=wal_dir="/wal"'"#, "/wal cannot be written"),
+        (&format!(r"{growth} --set 'config.num\.partitions=many'"), "num.partitions"),
+    ] {
+        let error = pods.run_helm(&format!("{upgrade} {flags}")).expect_err(flags);
+        assert!(error.contains("chronik-settings-check") && error.contains(expected), "{flags}: {error}");
+        assert_eq!(spec(), before, "{flags}");
+    }
+    let failed = kubernetes.objects("default", "pods").pop().expect("the failed pod stays");
+    assert_eq!(failed["metadata"]["name"], "chronik-settings-check");
+    assert_ne!(
+        failed["metadata"]["labels"]["app.kubernetes.io/name"], "chronik",
+        "the Services would select it"
+    );
+
+    pods.run_helm(&format!(r"{upgrade} --set 'config.log\.retention\.hours=24'")).unwrap();
+    let valid = spec();
+    assert_ne!(valid, before);
+    // The previous revision is the last one that has failed. Its nodes 4 and 5 have never existed.
+    let error = pods.run_helm("helm rollback chronik").expect_err("the rollback is refused");
+    assert!(error.contains("num.partitions") && spec() == valid, "{error}");
+    kubernetes.assert_fails("kubectl get configmap chronik-no-rollback-to-fewer-than-4-nodes", "not found");
 }
 
 fn check_secured_cluster_grows_with_external_addresses(kubernetes: &Kubernetes) {
@@ -345,6 +376,10 @@ fn check_secured_cluster_grows_with_external_addresses(kubernetes: &Kubernetes) 
         "helm upgrade chronik core/deploy/chart -n kafka --reuse-values --set replicas=4 {four}"
     ));
     run_line(&admin("cluster add 4"));
+    // The check of these settings reads the Secrets. The pods do not get them.
+    run_line(
+        "helm upgrade chronik core/deploy/chart -n kafka --reuse-values --set holdRollout=true,console.enabled=true",
+    );
     let external_bootstrap = "-b node2.kafka.example.com:9094";
     assert_eq!(run_line(&admin(&format!("cluster health {external_bootstrap}"))), "healthy\n");
     assert!(

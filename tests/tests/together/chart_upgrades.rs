@@ -1,4 +1,5 @@
-//! Tests that no Helm command stops a cluster, against a real control plane. No pod runs: the test sets their readiness.
+//! Tests that no Helm command stops a cluster, against a real control plane. No pod runs: the test sets their readiness,
+//! and skips the check of new settings.
 
 use chronik_tests::kubernetes::{Kubernetes, items, text};
 use chronik_tests::lock;
@@ -25,7 +26,7 @@ struct Release<'a> {
 impl<'a> Release<'a> {
     fn install(kubernetes: &'a Kubernetes, namespace: &'a str, flags: &str) -> Self {
         kubernetes.run(&format!(
-            "helm install chronik core/deploy/chart -n {namespace} --create-namespace {flags}"
+            "helm install chronik core/deploy/chart -n {namespace} --create-namespace --set skipSettingsCheck=true {flags}"
         ));
         let this = Self { kubernetes, namespace };
         this.wait_for_pods(3);
@@ -186,7 +187,7 @@ fn check_upgrades_without_the_stateful_set(release: &Release) {
 fn check_two_clusters_as_dependencies(kubernetes: &Kubernetes) {
     kubernetes.run("mkdir -p shop/charts && cp -r core/deploy/chart shop/charts/chronik");
     kubernetes.write("shop/Chart.yaml", PARENT);
-    let values = "--set orders.enabled=true,events.fullnameOverride=events";
+    let values = "--set orders.enabled=true,events.fullnameOverride=events,events.skipSettingsCheck=true";
     kubernetes.run(&format!("helm install shop shop {values},events.enabled=false"));
     kubernetes.run(&format!("helm upgrade shop shop {values},events.enabled=true"));
     let sets = kubernetes.objects("default", "statefulsets");

@@ -44,6 +44,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ include "chronik.pod" . | fromYaml | toJson | sha256sum }}
 {{- end }}
 
+{{/* Changes with whatever could keep a pod from starting. The number of nodes cannot. */}}
+{{- define "chronik.settingsChecksum" -}}
+{{- $oneNode := dict "Values" (set (deepCopy .Values) "replicas" 1) "Release" .Release "Chart" .Chart }}
+{{- (include "chronik.pod" $oneNode | fromYaml).spec | toJson | sha256sum }}
+{{- end }}
+
 {{/* The value of CHRONIK_PEERS. */}}
 {{- define "chronik.peers" -}}
 {{- $peers := list }}

@@ -3,6 +3,7 @@
 {{- $name := include "chronik.name" . }}
 {{- $host := printf "$(POD_NAME).%s" (include "chronik.nodeDomain" .) }}
 {{- $secured := .Values.security.enabled }}
+{{- $gracePeriod := .Values.terminationGracePeriodSeconds | default 60 | int }}
 metadata:
   labels:
     {{- include "chronik.selector" . | nindent 4 }}
@@ -14,7 +15,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 60 | int }}
+  terminationGracePeriodSeconds: {{ $gracePeriod }}
   automountServiceAccountToken: false
   enableServiceLinks: false
   {{- range $key := list "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" "topologySpreadConstraints" }}
@@ -44,6 +45,7 @@ spec:
         - start
         - --config=/etc/chronik/nodes/node-$(CHRONIK_NODE_ID).toml
       env:
+        # settings-check.yaml replaces the first two variables.
         - name: POD_NAME
           valueFrom:
             fieldRef:
@@ -141,6 +143,14 @@ spec:
         periodSeconds: 5
         timeoutSeconds: 5
         failureThreshold: 3
+      # Kubernetes can stop this pod while another one is restarting, as after a rollback during a rollout. The node needs the last
+      # 15 seconds to stop.
+      lifecycle:
+        preStop:
+          httpGet:
+            path: /health/safe-to-stop?wait_s={{ sub $gracePeriod 15 | min 3600 }}
+            port: admin
+            scheme: {{ $secured | ternary "HTTPS" "HTTP" }}
       resources:
         {{- include "chronik.resources" . | nindent 8 }}
       securityContext:

@@ -5,7 +5,8 @@ A rollback applies a stored manifest and evaluates no template. Each node theref
 revision has a hook that writes the ConfigMap of the first node that it lacks. That write fails while the node exists,
 before Helm has changed anything. The name is the only part of Helm's error that a chart can choose.
 
-The nodes' ConfigMaps are hooks too, because `--cleanup-on-fail` would delete them while their pods go on running.
+The nodes' ConfigMaps are hooks too, because `--cleanup-on-fail` would delete them while their pods go on running. They
+are written last, so that an upgrade which fails the check of its settings leaves none behind.
 */}}
 {{- define "chronik.guard" }}
 ---
@@ -28,7 +29,7 @@ data:
   reason: ""
 
 {{- range $id := untilStep 2 (add1 $replicas | int) 1 }}
-{{- include "chronik.guard" (dict "root" $ "id" $id "events" "pre-install,pre-upgrade,pre-rollback" "policy" "before-hook-creation" "weight" 1) }}
+{{- include "chronik.guard" (dict "root" $ "id" $id "events" "pre-install,pre-upgrade,pre-rollback" "policy" "before-hook-creation" "weight" 3) }}
 immutable: true
 data:
   reason: The rollback would delete the pod of node {{ $id }}. Use helm upgrade with the old values and the current replicas.

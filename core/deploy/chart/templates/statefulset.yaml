@@ -9,6 +9,7 @@ metadata:
   annotations:
     chronik/secured: {{ .Values.security.enabled | quote }}
     chronik/pod-checksum: {{ include "chronik.podChecksum" . | quote }}
+    chronik/settings-checksum: {{ include "chronik.settingsChecksum" . | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
   ordinals:
