@@ -40,6 +40,8 @@ pub struct ConnectionSettings {
     pub(crate) tunnel: Option<Arc<dyn Tunnel>>,
     /// If set, no request is sent and no response is awaited after this time.
     cutoff: Option<Deadline>,
+    /// If set, a node must respond to the first request of a connection within this time.
+    setup_timeout: Option<Duration>,
 }
 
 impl ConnectionSettings {
@@ -79,6 +81,7 @@ impl ConnectionSettings {
             hints: ErrorHints::default(),
             tunnel: None,
             cutoff: None,
+            setup_timeout: None,
         })
     }
 
@@ -93,6 +96,7 @@ impl ConnectionSettings {
             hints: ErrorHints::default(),
             tunnel: None,
             cutoff: None,
+            setup_timeout: None,
         }
     }
 
@@ -114,6 +118,21 @@ impl ConnectionSettings {
     #[must_use]
     pub fn with_deadline(self, deadline: Deadline) -> Self {
         Self { cutoff: Some(Deadline::after(deadline.time_left() + GRACE_TIME)), ..self }
+    }
+
+    /// Makes a connection fail if the node does not respond to its first request in this time. The kernel accepts connections
+    /// also for a process that is paused. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_setup_timeout(self, timeout: Duration) -> Self {
+        Self { setup_timeout: Some(timeout), ..self }
+    }
+
+    /// Returns the settings for the first request of a connection, if they differ.
+    pub(crate) fn for_setup(&self) -> Option<Self> {
+        let timeout = self.setup_timeout?;
+        let cutoff = self.cutoff.map_or_else(|| Deadline::after(timeout), |cutoff| cutoff.at_most(timeout));
+        Some(Self { cutoff: Some(cutoff), setup_timeout: None, ..self.clone() })
     }
 
     /// Returns the deadline that [`Self::with_deadline`] has set, or one that never comes. Internal.

@@ -70,6 +70,13 @@ impl Connection {
 
     /// Connects and fetches the supported API versions.
     pub(crate) fn connect_and_negotiate(address: &str, access: &ConnectionSettings) -> io::Result<Self> {
+        if let Some(setup) = access.for_setup() {
+            let connection = Self::connect_and_negotiate(address, &setup)?;
+            if let Channel::Socket(transport) = &connection.channel {
+                set_timeouts(socket(transport), RESPONSE_TIMEOUT)?;
+            }
+            return Ok(Self { access: access.clone(), ..connection });
+        }
         let channel = match &access.tunnel {
             Some(tunnel) => Channel::Tunnel(
                 tunnel.clone(),
@@ -207,11 +214,7 @@ impl Connection {
         request: &[u8],
         access: &ConnectionSettings,
     ) -> io::Result<Bytes> {
-        let stream = match &*transport {
-            Transport::Plain(stream) => stream,
-            Transport::Tls(stream) => &stream.sock,
-        };
-        shorten_timeouts(stream, access)?;
+        shorten_timeouts(socket(transport), access)?;
         transport.write_all(request)?;
         transport.flush()?;
         let mut length = [0; 4];
@@ -240,8 +243,7 @@ pub fn connect(address: &str) -> io::Result<TcpStream> {
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             Ok(stream) => {
                 stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-                stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
+                set_timeouts(&stream, RESPONSE_TIMEOUT)?;
                 return Ok(stream);
             }
             Err(error) => last_error = error,
@@ -254,11 +256,21 @@ pub fn connect(address: &str) -> io::Result<TcpStream> {
 fn shorten_timeouts(stream: &TcpStream, access: &ConnectionSettings) -> io::Result<()> {
     if let Some(time_left) = access.time_to_cutoff()?.filter(|time_left| *time_left < RESPONSE_TIMEOUT) {
         // The kernel counts in ticks, and a timeout before the cutoff would look like a failure of the node.
-        let timeout = Some(time_left + Duration::from_millis(20));
-        stream.set_read_timeout(timeout)?;
-        stream.set_write_timeout(timeout)?;
+        set_timeouts(stream, time_left + Duration::from_millis(20))?;
     }
     Ok(())
+}
+
+fn set_timeouts(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))
+}
+
+fn socket(transport: &Transport) -> &TcpStream {
+    match transport {
+        Transport::Plain(stream) => stream,
+        Transport::Tls(stream) => &stream.sock,
+    }
 }
 
 fn invalid_data_error(error: impl ToString) -> io::Error {

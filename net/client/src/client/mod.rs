@@ -96,6 +96,9 @@ impl Client {
         api: ApiKey,
         request: &A,
     ) -> Result<Result<B, String>, Error> {
+        if self.has_connected && self.access.is_overdue() {
+            return Err(Error::NotInTime("timed out (--timeout), run the command again".to_owned()));
+        }
         let mut last_error = String::new();
         for round in 0..ROUNDS_MAX {
             if round > 0 {

@@ -56,3 +56,65 @@ fn a_rebalance_elects_no_preferred_leader_that_is_down() {
     });
     cluster.run_command("cluster rebalance --timeout 30");
 }
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_rebalance_elects_no_preferred_leader_behind_a_cut_link() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with(
+        "rebalance-beside-cut-link",
+        Options::five_nodes().shards(&[1; 5]).with_proxies(),
+    );
+    cluster.create_on_nodes("t", &[&[1, 2, 3], &[2, 3, 4], &[3, 4, 5], &[4, 5, 1], &[5, 1, 2]], &[]);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.network_faults().block_between(4, 5);
+    cluster.wait("the two nodes lead nothing", FORMATION_TIMEOUT, |cluster| {
+        cluster.agreed_leaders("t").is_some_and(|leaders| leaders[&3] < 4 && leaders[&4] < 4)
+    });
+    let (code, output) = cluster.try_command("cluster rebalance --timeout 60");
+    assert!(
+        code == Some(0) && output.contains("cannot reach all other nodes, so other nodes go on"),
+        "{output}"
+    );
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_drain_does_not_wait_for_a_node_that_has_just_been_paused() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("drain-beside-paused-node");
+    cluster.create_on_nodes("t", &[[1, 2, 3].as_slice(); 4], &[]);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    cluster.pause(5);
+    // A request to the paused node would take longer than this.
+    cluster.run_command("cluster drain 3 --timeout 33");
+    assert!((0..4).all(|partition| cluster.replicas("t", partition).contains(&4)));
+    cluster.resume(5);
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_node_is_not_safe_to_stop_while_a_majority_needs_it() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("safe-to-stop");
+    for (topic, nodes) in [("three", &[1, 2, 3][..]), ("two", &[2, 4]), ("one", &[4])] {
+        cluster.create_on_nodes(topic, &[nodes], &[]);
+    }
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    let check = |admin: &str, wait_s: u64| {
+        http::send(admin, "GET", &format!("/health/safe-to-stop?wait_s={wait_s}"), "", 2 * FORMATION_TIMEOUT)
+            .unwrap()
+    };
+    assert!((1..=5).all(|node| check(&cluster.admin_address(node), 30).0 == 200));
+    cluster.stop(2);
+    cluster.wait("a partition needs node 3", FORMATION_TIMEOUT, |cluster| {
+        check(&cluster.admin_address(3), 0).1.contains("1 partitions would lose their majority")
+    });
+    assert_eq!([1, 4].map(|node| check(&cluster.admin_address(node), 1).0), [503, 200]);
+    let admin = cluster.admin_address(3);
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| check(&admin, FORMATION_TIMEOUT.as_secs()));
+        cluster.restart(2);
+        assert_eq!(waiting.join().unwrap().0, 200);
+    });
+}

@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
+use std::time::Duration;
 
+use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::{Client, Deadline};
-use chronik_net_client::error::{error_name, error_text};
+use chronik_net_client::error::error_text;
 use chronik_net_client::requests::topic_name;
 use chronik_net_codec::{ApiKey, tags};
 use chronik_text::terminal::printable;
@@ -16,11 +18,9 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
-use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, AlterPartitionReassignmentsRequest,
-    AlterPartitionReassignmentsResponse, BrokerId, ElectLeadersRequest, ElectLeadersResponse,
-    UnregisterBrokerRequest, UnregisterBrokerResponse,
+    AlterPartitionReassignmentsResponse, BrokerId, UnregisterBrokerRequest, UnregisterBrokerResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 use serde_json::json;
@@ -30,17 +30,19 @@ use super::layout::ShardLayout;
 use super::mover::Mover;
 use super::plan::{self, Move};
 use super::status::conditions::unfit_nodes;
-use super::status::rejected_by_leaders;
 use super::view::{DESCRIBE_DENIED_MESSAGE, Partition, View};
 use super::{Failure, Outcome, print_warning};
 
 mod drain;
+mod elections;
 mod shrink;
 
 /// Replication factor of internal topics, once the cluster has that many nodes.
 const INTERNAL_REPLICATION_FACTOR: usize = 3;
 /// Longest timeout of a single change request, in milliseconds.
 const REQUEST_TIMEOUT_MS: i32 = 30_000;
+/// Time after which a command goes on without a node that accepts a connection and stays silent.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of moves listed individually.
 const LISTED_REASSIGNMENTS_MAX: usize = 100;
 
@@ -72,16 +74,24 @@ impl ClusterAdmin {
         self.client.access().request_deadline().request_timeout_ms(REQUEST_TIMEOUT_MS)
     }
 
+    /// Returns the settings for a query of single nodes, which the metadata may still list as up although they are paused.
+    fn query_access(&self) -> ConnectionSettings {
+        self.client.access().clone().with_setup_timeout(SILENCE_MAX)
+    }
+
     /// Returns the view and the disks from which to plan. An unfit node counts as down, so that it gets no replica and no leadership.
     fn planning_input(&mut self, view: &View, draining: Option<i32>) -> (View, ShardLayout) {
-        let mut layout = ShardLayout::read(view, self.client.access());
+        let access = self.query_access();
+        let mut layout = ShardLayout::read(view, &access);
         // One lost response must not change a plan.
         if layout.silent_nodes(view).any(|id| !self.named_nodes.contains(&id))
             && self.deadline.wait_for_next_poll()
         {
-            layout = ShardLayout::read(view, self.client.access());
+            layout = ShardLayout::read(view, &access);
         }
-        let (mut unfit, mut view) = (unfit_nodes(view, draining, self.client.access()), view.clone());
+        let mut responding = view.clone();
+        layout.silent_nodes(view).for_each(|id| _ = responding.nodes.remove(&id));
+        let (mut unfit, mut view) = (unfit_nodes(&responding, draining, &access), view.clone());
         for (id, _) in &unfit {
             view.nodes.entry(*id).and_modify(|node| node.is_up = false);
         }
@@ -209,7 +219,7 @@ impl ClusterAdmin {
             }
             self.reassign(std::slice::from_ref(&preferred), &view, true)?;
         }
-        self.elect(std::slice::from_ref(&preferred))?;
+        self.elect(preferred)?;
         let text = format!("{topic}-{index} is led by node {node}\n");
         Ok(Outcome::success(text, json!({ "topic": topic, "partition": index, "leader": node })))
     }
@@ -411,26 +421,7 @@ impl ClusterAdmin {
         if offline_count > 0 {
             print_warning(&format!("{offline_count} partition(s) have no leader; `cluster health` says why"));
         }
-        // Such a node would refuse the leadership, or give it back.
-        let unfit = unfit_nodes(&view, None, self.client.access());
-        let has_non_preferred_leader = |partition: &&Partition| {
-            let first = partition.replicas.first().copied();
-            let is_up = first.and_then(|node| view.nodes.get(&node)).is_some_and(|node| node.is_up);
-            let is_fit = unfit.iter().all(|(node, _)| Some(*node) != first);
-            partition.leader.is_some() && partition.leader != first && is_up && is_fit
-        };
-        let elections: Vec<Move> = view
-            .partitions
-            .iter()
-            .filter(has_non_preferred_leader)
-            .map(|partition| Move {
-                topic: partition.topic.clone(),
-                index: partition.index,
-                replicas: partition.replicas.clone(),
-            })
-            .collect();
-        self.elect(&elections)?;
-        Ok(elections.len())
+        self.elect_preferred_leaders(&view)
     }
 
     /// Carries out a plan, a few moves at a time. Returns the number of partitions moved.
@@ -488,7 +479,7 @@ impl ClusterAdmin {
 
     /// Reports the progress, and waits until the next poll.
     fn wait_for_moves(&self, mover: &mut Mover, waiting_count: usize, view: &View) -> Result<(), Failure> {
-        let read_progress = || super::balancer::reassignments(view, self.client.access());
+        let read_progress = || super::balancer::reassignments(view, &self.query_access());
         mover.report(waiting_count, read_progress);
         match self.deadline.wait_for_next_poll() {
             true => Ok(()),
@@ -563,66 +554,6 @@ impl ClusterAdmin {
                 ))),
             };
         }
-    }
-
-    /// Elects the preferred leaders, and waits until the cluster's metadata shows them and they do not deny it.
-    fn elect(&mut self, moves: &[Move]) -> Result<(), Failure> {
-        let mut pending_elections: Vec<&Move> = moves.iter().collect();
-        loop {
-            let view = self.read_view()?;
-            let partition_of = |election: &Move| view.partition(&election.topic, election.index);
-            let is_elected = |election: &Move, partition: &Partition| {
-                partition.leader == election.replicas.first().copied()
-            };
-            let elected = pending_elections.iter().filter_map(|election| {
-                partition_of(election).filter(|partition| is_elected(election, partition))
-            });
-            // Metadata keeps naming a leader that has stepped down without a successor.
-            let rejected = rejected_by_leaders(&view, self.client.access(), &Vec::from_iter(elected));
-            pending_elections.retain(|election| {
-                partition_of(election).is_some_and(|partition| {
-                    !is_elected(election, partition) || rejected.contains(&partition.name())
-                })
-            });
-            let Some(first) = pending_elections.first() else { return Ok(()) };
-            let name = format!("{}-{}", first.topic, first.index);
-            let reason = self.request_elections(&pending_elections)?;
-            if !self.deadline.wait_for_next_poll() {
-                return Err(Failure::NotInTime(format!(
-                    "{} leader(s) have not changed, including {name}{}; timed out (--timeout)",
-                    pending_elections.len(),
-                    reason.map(|reason| format!(" ({reason})")).unwrap_or_default()
-                )));
-            }
-        }
-    }
-
-    /// Requests preferred leader elections. Returns the reason if one of them cannot be held at present.
-    fn request_elections(&mut self, moves: &[&Move]) -> Result<Option<String>, Failure> {
-        let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        moves
-            .iter()
-            .for_each(|reassignment| topics.entry(&reassignment.topic).or_default().push(reassignment.index));
-        let topics = topics.into_iter().map(|(topic, partitions)| {
-            TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(partitions)
-        });
-        let request = ElectLeadersRequest::default()
-            .with_timeout_ms(self.request_timeout_ms())
-            .with_topic_partitions(Some(topics.collect()));
-        let response: ElectLeadersResponse = self.client.send(ApiKey::ElectLeaders, &request)?;
-        if response.error_code == ResponseError::ClusterAuthorizationFailed.code() {
-            return Err(Failure::Refused(format!(
-                "no leader was changed: {}",
-                error_text(response.error_code, None)
-            )));
-        }
-        if response.error_code != 0 {
-            return Ok(Some(error_name(response.error_code)));
-        }
-        let not_needed = ResponseError::ElectionNotNeeded.code();
-        let rows = response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
-        let failed = rows.filter(|row| row.error_code != 0 && row.error_code != not_needed);
-        Ok(failed.map(|row| error_text(row.error_code, row.error_message.as_ref())).next())
     }
 
     /// Pauses and returns `Ok` if the error is retriable and the deadline has not passed; otherwise returns

@@ -13,6 +13,14 @@ use crate::cluster::view::{Partition, View};
 /// Maximum number of partitions that a node names in a condition.
 const NAMED_MAX: usize = 10;
 
+/// The faults for which a node gives its leaderships away. Only the first also keeps it from taking replicas.
+const IMPAIRMENTS: [(Kind, &str); 4] = [
+    (Kind::DiskFull, "has a full disk"),
+    (Kind::DiskStalled, "has a disk that hangs"),
+    (Kind::DiskSlow, "has a slow disk"),
+    (Kind::PartialNetwork, "cannot reach all other nodes"),
+];
+
 /// The part of a node's report that is needed here. An older node leaves it out.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -45,18 +53,37 @@ pub(in crate::cluster) fn unfit_nodes(
     skipped: Option<i32>,
     access: &ConnectionSettings,
 ) -> Vec<(i32, &'static str)> {
+    nodes_with_faults(view, skipped, access, &IMPAIRMENTS[..1])
+}
+
+/// Returns the nodes that would refuse a leadership or give it back, each with the reason.
+pub(in crate::cluster) fn unfit_leaders(
+    view: &View,
+    access: &ConnectionSettings,
+) -> Vec<(i32, &'static str)> {
+    nodes_with_faults(view, None, access, &IMPAIRMENTS)
+}
+
+/// Returns the nodes that have one of these faults or lack the object store.
+fn nodes_with_faults(
+    view: &View,
+    skipped: Option<i32>,
+    access: &ConnectionSettings,
+    faults: &[(Kind, &'static str)],
+) -> Vec<(i32, &'static str)> {
     let reports =
         super::query_in_parallel(view, skipped, |node| query(&node.address, access).unwrap_or_default());
     // If no node finds the store, there is no better choice.
     let is_store_found = reports.values().any(|found| !found.iter().any(lacks_store));
-    let reason = |found: &Conditions| {
-        if found.iter().any(|one| one.is(Kind::DiskFull)) {
-            return Some("has a full disk");
+    let reason = |id: i32, found: &Conditions| {
+        let has = |kind: Kind| found.iter().any(|one| one.is(kind) && one.node == id);
+        if let Some((_, reason)) = faults.iter().find(|(kind, _)| has(*kind)) {
+            return Some(*reason);
         }
         (is_store_found && found.iter().any(lacks_store))
             .then_some("does not find the cluster's object store")
     };
-    reports.iter().filter_map(|(id, found)| Some((*id, reason(found)?))).collect()
+    reports.iter().filter_map(|(id, found)| Some((*id, reason(*id, found)?))).collect()
 }
 
 /// Returns whether a node has no object store, a wrong one or no access to it.

@@ -268,7 +268,7 @@ fn problems(view: &View, responses: &Responses, node_conditions: &conditions::No
     } else if let Some(error) = &view.quorum_error {
         problems.push(format!(
             "the metadata quorum has no reachable leader ({error}): no changes are possible until a \
-             majority of its voters can reach each other"
+             majority of its voters can reach each other; if too many are permanently lost, see `cluster recover-quorum --help`"
         ));
     }
     for (id, node) in &view.nodes {
