@@ -1,11 +1,13 @@
 //! Runs the planner, and turns its result into steps, messages for the operator, and hints for new partitions. Pure.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_balancer_plan::status::{NodeLoad, PartitionMove, Proposal};
 use chronik_core_balancer_plan::{LOAD_MIN, Mobility, Move, NodeState, Plan, Reason, plan};
 use chronik_core_config::balancer::matches_topic;
 use chronik_core_metadata::balancer::{PartitionKey, PlacementHints};
+use chronik_wal_format::types::NodeId;
 
 use crate::model::{Model, has_quorum};
 use crate::moves::Step;
@@ -83,7 +85,7 @@ impl Model<'_> {
     }
 
     /// Returns why replicas stay on a dead node, each cause with its first partitions.
-    fn stranded(&self, plan: &Plan, node: usize) -> BTreeMap<&'static str, Vec<String>> {
+    fn stranded(&self, plan: &Plan, node: usize) -> BTreeMap<Cow<'static, str>, Vec<String>> {
         let moved = BTreeSet::from_iter(
             plan.moves.iter().filter(|one| !one.replicas.contains(&node)).map(|one| one.partition),
         );
@@ -97,19 +99,37 @@ impl Model<'_> {
         {
             let (topic, index) = self.names[at];
             let cause = match &topic.partitions[index as usize] {
-                view if !has_quorum(self.snapshot, view) => "no majority is left, so the node must return",
-                _ if self.snapshot.balancer.config.excludes(&topic.name) => "the topic is excluded",
-                view if view.in_sync.contains(&self.ids[node]) => "their leaders still list it as in sync",
+                view if !has_quorum(self.snapshot, view) => "no majority is left, so the node must return".into(),
+                _ if self.snapshot.balancer.config.excludes(&topic.name) => "the topic is excluded".into(),
+                view if view.in_sync.contains(&self.ids[node]) => "their leaders still list it as in sync".into(),
                 view if self.meter.bytes(view.group).is_none() => {
-                    "their leaders do not report their sizes, so check those nodes"
+                    "their leaders do not report their sizes, so check those nodes".into()
                 }
-                _ if partition.mobility == Mobility::Pinned => "a reassignment or a drain comes first",
-                _ => "no other healthy node with free disk space can take them, so add one",
+                _ if partition.mobility == Mobility::Pinned => "a reassignment or a drain comes first".into(),
+                _ => match self.avoided_taker(&partition.replicas) {
+                    Some(id) => format!(
+                        "node {id} could take them, but is down or impaired, so repair it (`cluster health` has the cause) or add a node"
+                    )
+                    .into(),
+                    None => "no other healthy node with free disk space can take them, so add one".into(),
+                },
             };
             let names = causes.entry(cause).or_default();
             names.extend((names.len() < 5).then(|| format!("{}-{index}", topic.name)));
         }
         causes
+    }
+
+    /// Returns a node that has none of these replicas, and that only a fault keeps from taking one.
+    fn avoided_taker(&self, replicas: &[usize]) -> Option<NodeId> {
+        let is_avoided = |node: &usize| {
+            self.cluster.nodes[*node].state == NodeState::Avoided
+                && !self.snapshot.draining.contains(&self.ids[*node])
+        };
+        (0..self.ids.len())
+            .filter(|node| !replicas.contains(node))
+            .find(is_avoided)
+            .map(|node| self.ids[node])
     }
 
     /// The texts become health conditions, and so must name no topic.

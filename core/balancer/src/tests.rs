@@ -305,6 +305,32 @@ fn an_impossible_goal_is_reported() {
     );
 }
 
+#[test]
+fn an_impaired_node_that_could_take_a_rebuild_is_named() {
+    let mut fixture = Fixture::new(4);
+    fixture.set("dead.node.ms", "1000");
+    fixture.second_report = |mut report| {
+        report.shards[0].is_healthy = false;
+        Ok(report)
+    };
+    for partition in 0..6 {
+        let replicas = [1, 3, 4]
+            .map(|node| Replica { node: NodeId(node), peer: PeerId((100 + 10 * partition + node) as u64) });
+        fixture.apply(&Command::PlaceReplicas { id: TOPIC, partition, replicas: replicas.into() });
+    }
+    fixture.run(1);
+    fixture.builder.set_broker_reachable(NodeId(3), false);
+    fixture.run(60);
+    assert!(
+        has_problem(&fixture, "node 2 could take them, but is down or impaired"),
+        "{:?}",
+        fixture.status().plan
+    );
+    fixture.second_report = Ok;
+    fixture.run(60);
+    assert_eq!(fixture.replicas_on(3), 0);
+}
+
 /// Six nodes in the racks a, b and c, of which the nodes 3 and 6 have replicas.
 fn fixture_with_racks() -> Fixture {
     let mut fixture = Fixture::new(6);
