@@ -148,6 +148,11 @@ fn on_demand_five_nodes_serve_consumers_while_one_that_died_before_its_upgrade_i
         cluster.wait_responding(node, FORMATION_TIMEOUT);
     }
     assert_eq!(cluster.readable("t"), 1);
+    cluster.stop(1);
+    let recovery =
+        format!("cluster recover-quorum --unsafe --yes --data-dir {}", cluster.data_dir(1).display());
+    let (_, warning) = cluster.try_command(&recovery);
+    assert!(warning.contains("The nodes [3] last ran version 0.1.0"), "{warning}");
 }
 
 #[test]

@@ -54,6 +54,14 @@ fn recover(args: &RecoverQuorumArgs) -> Result<Outcome, Failure> {
          log is the newest: it has the highest leader epoch, and then ends last.\n\
          - This cannot be undone. If the voters return after all, this node needs an empty data directory.\n"
     );
+    if !recovery.older_nodes.is_empty() {
+        let _ = writeln!(
+            io::stderr(),
+            "- The nodes {:?} last ran version 0.1.0. Upgrade them before you start them, or they DELETE the replicas that this \
+             node does not know of.",
+            Vec::from_iter(recovery.older_nodes.iter().map(|node| node.0))
+        );
+    }
     if !args.yes && !confirm(&format!("node {node} takes over"), &mut io::stdin().lock())? {
         return Err(Failure::Refused("nothing was changed".to_owned()));
     }

@@ -39,6 +39,8 @@ pub(crate) struct QuorumRecovery<'a> {
     pub(crate) metadata_end: (Term, RaftIndex),
     /// The nodes that voted until now, as far as this one knows.
     pub(crate) voters: Vec<NodeId>,
+    /// The other nodes that last ran version 0.1.0, which cannot tell that a recovery has given up their changes.
+    pub(crate) older_nodes: Vec<NodeId>,
 }
 
 impl<'a> QuorumRecovery<'a> {
@@ -67,6 +69,11 @@ impl<'a> QuorumRecovery<'a> {
         let voters = chronik_raft::voters(&prefix.state.configuration).unwrap_or_default();
         let mut voters = Vec::from_iter(voters.into_iter().filter_map(|voter| members.node_of(voter)));
         voters.sort_unstable();
+        let older = state
+            .brokers()
+            .iter()
+            .filter(|(node, broker)| **node != identity.node && broker.runs_older_version());
+        let older_nodes = older.map(|(node, _)| *node).collect();
         let end = LogEnd { index: prefix.last_index, term: prefix.last_term(), offset: prefix.next_offset };
         let skip = state.skip_producer_ids();
         apply(&mut state, &skip);
@@ -83,7 +90,7 @@ impl<'a> QuorumRecovery<'a> {
         group.snapshot_data = image::encode(&state).into();
         let repaired = RepairedGroup { state: group, flushed: None, entries: Vec::new() };
         repair.repaired_groups.insert(RaftGroupId::METADATA, repaired);
-        Ok(Self { repair, data_dir, identity, template, metadata_end, voters })
+        Ok(Self { repair, data_dir, identity, template, metadata_end, voters, older_nodes })
     }
 
     pub(crate) fn node(&self) -> NodeId {
