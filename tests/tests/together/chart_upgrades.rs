@@ -92,6 +92,7 @@ fn no_helm_command_stops_a_cluster() {
             "clusterDomain cannot change",
         );
         check_failed_growth_keeps_what_its_pods_need(&release);
+        check_failed_upgrade_deletes_nothing(&release);
         check_upgrades_without_the_stateful_set(&release);
         for flags in ["--set nameOverride=bus", "--set fullnameOverride=bus"] {
             kubernetes.assert_fails(&release.upgrade(flags), "with an empty one");
@@ -174,6 +175,12 @@ fn check_failed_growth_keeps_what_its_pods_need(release: &Release) {
     assert_eq!(release.spec()["replicas"], 5);
 }
 
+fn check_failed_upgrade_deletes_nothing(release: &Release) {
+    let before = release.objects("configmaps");
+    release.kubernetes.assert_fails(&release.upgrade("--set commonLabels.branch=feature/x"), "feature/x");
+    assert_eq!(release.objects("configmaps"), before);
+}
+
 /// The StatefulSet is deleted to enlarge the volumes. Ends without it.
 fn check_upgrades_without_the_stateful_set(release: &Release) {
     let (kubernetes, namespace) = (release.kubernetes, release.namespace);
@@ -189,7 +196,10 @@ fn check_two_clusters_as_dependencies(kubernetes: &Kubernetes) {
     kubernetes.write("shop/Chart.yaml", PARENT);
     let values = "--set orders.enabled=true,events.fullnameOverride=events,events.skipSettingsCheck=true";
     kubernetes.run(&format!("helm install shop shop {values},events.enabled=false"));
-    kubernetes.run(&format!("helm upgrade shop shop {values},events.enabled=true"));
+    let second = format!("helm upgrade shop shop {values},events.enabled=true");
+    // The second cluster cannot tell this from a new alias of the first.
+    kubernetes.assert_fails(&second, "already has the cluster shop-orders");
+    kubernetes.run(&format!("{second},events.besideOtherClusters=true"));
     let sets = kubernetes.objects("default", "statefulsets");
     assert_eq!(
         Vec::from_iter(sets.iter().map(|set| text(&set["metadata"]["name"]))),

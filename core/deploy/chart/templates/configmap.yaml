@@ -27,6 +27,8 @@ node-{{ add1 $index }}.toml: |
 {{- end }}
 {{- end -}}
 
+{{- /* Helm deletes a hook before it creates it, so an upgrade that fails in between would take the files from the running pods. */}}
+{{- if not (and .Release.IsUpgrade (lookup "v1" "ConfigMap" .Release.Namespace (include "chronik.nodeFilesName" .))) }}
 # Each version of the node files has its own ConfigMap. A pod that a rollout has not reached therefore restarts with the
 # settings that it had, even if the new ones are invalid. As a hook, it outlives later upgrades and `--cleanup-on-fail`.
 apiVersion: v1
@@ -37,12 +39,13 @@ metadata:
   labels:
     {{- include "chronik.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-weight: "1"
     chronik/secured: {{ .Values.security.enabled | quote }}
 immutable: true
 data:
   {{- include "chronik.nodeFiles" . | trim | nindent 2 }}
+{{- end }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (include "chronik.name" .) }}
 {{- if and (hasKey (.data | default dict) "node-1.toml") (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name) }}
 ---

@@ -28,18 +28,26 @@ metadata:
 data:
   reason: ""
 
+{{- $prefix := printf "%s-no-rollback-to-fewer-than-" (include "chronik.name" .) }}
+{{- $guarded := list }}
+{{- range (lookup "v1" "ConfigMap" .Release.Namespace "").items }}
+{{- if hasPrefix $prefix .metadata.name }}
+{{- $guarded = append $guarded (.metadata.name | trimPrefix $prefix | trimSuffix "-nodes" | atoi) }}
+{{- end }}
+{{- end }}
+
+{{- /* Helm deletes a hook before it creates it, so an upgrade that may fail in between leaves the existing ones alone. */}}
 {{- range $id := untilStep 2 (add1 $replicas | int) 1 }}
-{{- include "chronik.guard" (dict "root" $ "id" $id "events" "pre-install,pre-upgrade,pre-rollback" "policy" "before-hook-creation" "weight" 3) }}
+{{- $events := has $id $guarded | ternary "pre-rollback" "pre-install,pre-upgrade,pre-rollback" }}
+{{- include "chronik.guard" (dict "root" $ "id" $id "events" $events "policy" "before-hook-creation" "weight" 3) }}
 immutable: true
 data:
   reason: The rollback would delete the pod of node {{ $id }}. Use helm upgrade with the old values and the current replicas.
 {{- end }}
 
 {{- /* These hooks delete the ConfigMaps of nodes that were removed, or have never run. */}}
-{{- $prefix := printf "%s-no-rollback-to-fewer-than-" (include "chronik.name" .) }}
-{{- range (lookup "v1" "ConfigMap" .Release.Namespace "").items }}
-{{- $id := .metadata.name | trimPrefix $prefix | trimSuffix "-nodes" | atoi }}
-{{- if and (hasPrefix $prefix .metadata.name) (gt $id $replicas) }}
+{{- range $id := $guarded }}
+{{- if gt $id $replicas }}
 {{- include "chronik.guard" (dict "root" $ "id" $id "events" "pre-install,pre-upgrade" "policy" "before-hook-creation,hook-succeeded") }}
 {{- end }}
 {{- end }}

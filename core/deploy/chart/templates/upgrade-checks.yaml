@@ -76,8 +76,16 @@
 {{- range (lookup "v1" "Service" $.Release.Namespace "").items }}
 {{- $isOurs := eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name }}
 {{- $isThisChart := regexMatch (printf "^%s-[0-9]+[.]" (regexQuoteMeta $.Chart.Name)) (dig "metadata" "labels" "helm.sh/chart" "" .) }}
-{{- if and $isOurs $isThisChart (eq (dig "spec" "clusterIP" "" .) "None") }}
-{{- fail (printf "this upgrade would replace the cluster %s with an empty one named %s: restore nameOverride and fullnameOverride" (trimSuffix "-nodes" .metadata.name) $name) }}
+{{- $portNames := list }}
+{{- range .spec.ports }}
+{{- $portNames = append $portNames .name }}
+{{- end }}
+{{- $other := trimSuffix "-nodes" .metadata.name }}
+{{- $isCluster := and $isOurs (hasSuffix "-nodes" .metadata.name) (eq (toString $portNames) "[kafka raft admin]") }}
+{{- if and $isCluster $isThisChart }}
+{{- fail (printf "this upgrade would replace the cluster %s with an empty one named %s: restore nameOverride and fullnameOverride" $other $name) }}
+{{- else if and $isCluster (not $.Values.besideOtherClusters) }}
+{{- fail (printf "this upgrade would create an empty cluster named %s, and this release already has the cluster %s: if the alias of that one has changed, restore it. If both are to run, set besideOtherClusters=true for the new one" $name $other) }}
 {{- end }}
 {{- end }}
 {{- end }}
