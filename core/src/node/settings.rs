@@ -3,21 +3,24 @@
 //!
 //! Invariant: nothing here changes a file, occupies a configured port or contacts another node, so it may run beside the node.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use chronik_core_mirror::Sources;
-use chronik_net::acceptor::{self, ListenerConfig};
+use chronik_net::acceptor::{self, BindError, ListenerConfig};
 use chronik_net::rt::executor::{Runtime, usable_cpu_count};
 use chronik_net::rt::preflight::{self, PreflightError};
 use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::OsDisk;
-use chronik_wal::identity::reject_kafka_directory;
+use chronik_wal::identity::{IdentityError, reject_kafka_directory};
+use chronik_wal::shard_wal::PARTITIONS;
 use chronik_wal_remote::Store;
 use rustix::fs::Access;
 
 use super::descriptors::DescriptorBudget;
 use super::start::{ADMIN_LISTENER, CONSOLE_LISTENER, RAFT_LISTENER, REGISTRY_LISTENER, StartError, resolve};
+use super::wal_owner::unusable_wal;
 use crate::config::server::ServerConfig;
 use crate::config::server::security::SecurityConfig;
 use crate::metadata::initial_users;
@@ -48,6 +51,8 @@ impl OpenedSettings {
             config.store.as_ref().map(|store| Store::open(&store.settings, store_threads)).transpose()?;
         let sources = Sources::read(&config.mirrors).map_err(StartError::Mirror)?;
         directories(config).try_for_each(|path| reject_kafka_directory(&OsDisk, path))?;
+        check_wal_dir_is_apart(config)?;
+        check_ports_differ(&listeners(config)?)?;
         let initial_users = read_initial_users(&config.security)?;
         Ok(Self { runtime, reloaders, security, store, sources, initial_users })
     }
@@ -63,20 +68,67 @@ pub fn check(config: &ServerConfig) -> Result<(), StartError> {
     if let Some(shards) = config.shards {
         DescriptorBudget::divide(preflight::raise_open_files(), shards, config.raft.is_some())?;
     }
-    let kafka = config.listeners.iter().map(|(name, listener)| (name.as_str(), Some(&listener.bind)));
-    let others = [
-        (RAFT_LISTENER, config.raft.as_ref().map(|raft| &raft.bind)),
-        (ADMIN_LISTENER, Some(&config.admin)),
-        (CONSOLE_LISTENER, config.console.as_ref().map(|console| &console.bind)),
-        (REGISTRY_LISTENER, config.registry.as_ref()),
-    ];
-    for (name, endpoint) in kafka.chain(others).filter_map(|(name, endpoint)| Some((name, endpoint?))) {
+    for listener in listeners(config)? {
         // Any port shows whether the address is one of this machine.
-        let address = SocketAddr::new(resolve(name, endpoint)?.ip(), 0);
-        acceptor::reserve(&ListenerConfig { name: name.to_owned(), address })?;
+        acceptor::reserve(&ListenerConfig {
+            address: SocketAddr::new(listener.address.ip(), 0),
+            ..listener
+        })?;
     }
     config.security.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(())
+}
+
+/// Returns the ports without which the node does not start.
+fn listeners(config: &ServerConfig) -> Result<Vec<ListenerConfig>, StartError> {
+    let kafka = config.listeners.iter().map(|(name, listener)| (name.as_str(), Some(&listener.bind)));
+    let console = config.console.as_ref().filter(|console| !console.is_default);
+    let others = [
+        (RAFT_LISTENER, config.raft.as_ref().map(|raft| &raft.bind)),
+        (ADMIN_LISTENER, Some(&config.admin)),
+        (CONSOLE_LISTENER, console.map(|console| &console.bind)),
+        (REGISTRY_LISTENER, config.registry.as_ref()),
+    ];
+    let configured = kafka.chain(others).filter_map(|(name, endpoint)| Some((name, endpoint?)));
+    configured
+        .map(|(name, endpoint)| {
+            Ok(ListenerConfig { name: name.to_owned(), address: resolve(name, endpoint)? })
+        })
+        .collect()
+}
+
+fn check_ports_differ(listeners: &[ListenerConfig]) -> Result<(), BindError> {
+    // `[::]` also covers IPv4.
+    let covers = |one: SocketAddr, other: SocketAddr| {
+        one.ip() == other.ip() || one.ip().is_unspecified() && (one.is_ipv6() || other.is_ipv4())
+    };
+    let collide = |one: SocketAddr, other: SocketAddr| {
+        one.port() != 0 && one.port() == other.port() && (covers(one, other) || covers(other, one))
+    };
+    for (at, ListenerConfig { name, address }) in listeners.iter().enumerate() {
+        if let Some(earlier) = listeners[..at].iter().find(|earlier| collide(earlier.address, *address)) {
+            let source = io::Error::other(format!(
+                "listener {} has that port too, so choose another one",
+                earlier.name
+            ));
+            return Err(BindError::Other { name: name.clone(), address: *address, source });
+        }
+    }
+    Ok(())
+}
+
+fn check_wal_dir_is_apart(config: &ServerConfig) -> Result<(), IdentityError> {
+    let (Some(wal_dir), Ok(data_dir)) = (&config.wal_dir, std::path::absolute(&config.data_dir)) else {
+        return Ok(());
+    };
+    match ["wal", PARTITIONS].into_iter().map(|name| data_dir.join(name)).find(|own| wal_dir.starts_with(own))
+    {
+        Some(own) => Err(unusable_wal(
+            wal_dir,
+            format!("the node uses {} itself, so set wal_dir to a directory outside it", own.display()),
+        )),
+        None => Ok(()),
+    }
 }
 
 fn directories(config: &ServerConfig) -> impl Iterator<Item = &Path> {

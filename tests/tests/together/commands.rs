@@ -410,6 +410,9 @@ fn a_check_of_the_settings_finds_what_a_start_would_and_changes_nothing() {
         ("--data-dir file/data", "file/data"),
         ("--admin 192.0.2.1:9644", "192.0.2.1"),
         ("--cores 1000", "1000"),
+        ("--admin 0.0.0.0:9000 --registry 127.0.0.1:9000", "listener admin has that port too"),
+        ("--data-dir new --wal-dir new/wal", "a directory outside it"),
+        ("--data-dir new --wal-dir new/data/wal", "a directory outside it"),
     ] {
         let (code, output) = check(flags);
         assert!(code == Some(1) && output.contains(expected), "{flags}: {output}");
