@@ -96,7 +96,15 @@ impl ControllerHost {
         };
         let support = [MIRRORS_FROM, REGISTRY_FROM].map(all_support);
         if let Some(controller) = &mut self.controller {
-            controller.set_unfit_nodes(context.unfit_nodes());
+            // A node is fenced only after some seconds, also one that died long before this node started.
+            let awaits_fencing = |node: &NodeId| {
+                *node != context.node
+                    && !context.nodes_up.contains(node)
+                    && !context.snapshot.fenced.contains(node)
+            };
+            controller.set_unfit_nodes(
+                context.unfit_nodes().chain(context.snapshot.brokers.keys().copied().filter(awaits_fencing)),
+            );
         }
         let previous_controller = self.controller.clone();
         let Some(mut plan) = self.plan(request, id, now_ms, support) else { return };
