@@ -10,6 +10,7 @@
 //! topic names.
 
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 
 use chronik_core_health::{Condition, Conditions, Kind};
 use chronik_net::rt::clock;
@@ -128,6 +129,14 @@ fn readiness(state: &State, replies: Option<&Replies>) -> Health {
     // The general reason may advise a recovery, which would give up intact records.
     reasons.extend(no_leader_reason(&snapshot, replies).filter(|_| replaced.is_empty()));
     reasons.extend(replaced.into_iter().map(Condition::to_string));
+    if state.is_reserve_too_large.load(Ordering::Acquire)
+        && health.conditions.iter().any(|one| one.is(Kind::DiskFull))
+    {
+        reasons.push(
+            "disk_reserve exceeds the size of the disk, so this node can store no records: lower it"
+                .to_owned(),
+        );
+    }
     health.conditions.retain_topics(|_| !state.endpoint_security.is_enabled());
     // These kinds are among the reasons instead.
     let is_reason = |condition: &Condition| {

@@ -126,6 +126,8 @@ struct State {
     /// The time since which they are accepted.
     accepting_since_ms: OnceLock<u64>,
     catch_up: Mutex<catch_up::CatchUp>,
+    /// Whether `disk_reserve` was at least the size of the disk at startup.
+    is_reserve_too_large: AtomicBool,
     stopping: AtomicBool,
 }
 
@@ -140,6 +142,7 @@ impl State {
             is_accepting_clients: AtomicBool::new(false),
             accepting_since_ms: OnceLock::new(),
             catch_up: Mutex::default(),
+            is_reserve_too_large: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
         }
     }
@@ -235,6 +238,11 @@ impl AdminEndpoint {
     /// Makes the health reports check the node's directories. Only the first call counts.
     pub(crate) fn set_directories(&self, directories: DirectoryWatch) {
         _ = self.state.directories.set(directories);
+    }
+
+    /// Makes the node unready while its disk is full, so that a rolling restart spreads such a setting no further.
+    pub(crate) fn set_reserve_too_large(&self) {
+        self.state.is_reserve_too_large.store(true, Ordering::Release);
     }
 
     /// Records that client connections are accepted.

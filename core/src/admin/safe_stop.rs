@@ -1,6 +1,6 @@
 //! `/health/safe-to-stop`: whether stopping this node now would cost a Raft group its majority. Runs on the endpoint's threads.
 //!
-//! Invariant: only a group that other nodes' absence has weakened counts, so the response is 200 once they are back in sync.
+//! Invariant: only a group that other nodes' faults have weakened counts, so the response is 200 in a healthy cluster.
 
 use std::time::Duration;
 
@@ -44,51 +44,120 @@ fn find_reasons(state: &State) -> Vec<String> {
     reasons(&view.snapshot.load(), |node| metadata.nodes_up.contains(&node))
 }
 
+/// What another voter can do for a majority.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Support {
+    Absent,
+    /// It may count only while this node runs, as behind a cut link, or only until records arrive.
+    Doubtful,
+    Reliable,
+}
+
 fn reasons(snapshot: &Snapshot, is_reachable: impl Fn(NodeId) -> bool) -> Vec<String> {
-    let is_up = |node| is_reachable(node) && !snapshot.fenced.contains(&node);
+    let support = |node| match is_reachable(node) && !snapshot.fenced.contains(&node) {
+        true if snapshot.is_unreliable(node) => Support::Doubtful,
+        true => Support::Reliable,
+        false => Support::Absent,
+    };
     let partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
-    let count = partitions.filter(|partition| is_needed_by(partition, snapshot.node, is_up)).count();
+    let count = partitions.filter(|partition| is_needed_by(partition, snapshot.node, support)).count();
     let mut reasons = Vec::new();
-    if is_deciding(snapshot.node, &Vec::from_iter(snapshot.voters()), is_up) {
-        reasons.push("the metadata quorum would lose its majority, because other voters are down".to_owned());
+    if is_deciding(snapshot.node, &Vec::from_iter(snapshot.voters()), support) {
+        reasons.push(
+            "the metadata quorum could lose its majority, because other voters are down or impaired"
+                .to_owned(),
+        );
     }
     if count > 0 {
-        reasons.push(format!(
-            "{count} partitions would lose their majority, because other replicas are down or out of sync"
-        ));
+        reasons.push(format!("{count} partitions could lose their majority, because other replicas are down, out of sync or impaired"));
     }
     reasons
 }
 
-/// During a reassignment, the voters may be the earlier replicas or the target.
-fn is_needed_by(partition: &PartitionView, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
-    let is_in_sync = |other| is_up(other) && partition.in_sync.contains(&other);
+/// During a reassignment, the voters may be the earlier replicas, the target, or both. A new replica votes only once it has caught
+/// up, so its lag is no fault.
+fn is_needed_by(partition: &PartitionView, node: NodeId, support: impl Fn(NodeId) -> Support) -> bool {
+    let is_current = |other| {
+        partition.in_sync.contains(&other) || partition.adding.iter().any(|replica| replica.node == other)
+    };
+    let support = |other| if is_current(other) { support(other) } else { Support::Absent };
     partition.in_sync.contains(&node)
-        && [&partition.adding, &partition.removing].into_iter().any(|excluded| {
+        && [&[][..], &partition.adding, &partition.removing].into_iter().any(|excluded| {
             let voters = partition.replicas.iter().filter(|replica| !excluded.contains(replica));
-            is_deciding(node, &Vec::from_iter(voters.map(|replica| replica.node)), is_in_sync)
+            is_deciding(node, &Vec::from_iter(voters.map(|replica| replica.node)), support)
         })
 }
 
-/// Returns whether the voters have a majority only with `node`. One or two voters always need it, so waiting would not help them.
-fn is_deciding(node: NodeId, voters: &[NodeId], is_available: impl Fn(NodeId) -> bool) -> bool {
-    let other_count = voters.iter().filter(|voter| **voter != node && is_available(**voter)).count();
-    voters.len() > 2 && voters.contains(&node) && other_count == voters.len() / 2
+/// Returns whether the voters have a majority with `node`, and no reliable one without it. One or two voters always need it, so
+/// waiting would not help them.
+fn is_deciding(node: NodeId, voters: &[NodeId], support: impl Fn(NodeId) -> Support) -> bool {
+    let count = |least| voters.iter().filter(|voter| **voter != node && support(**voter) >= least).count();
+    let half = voters.len() / 2;
+    voters.len() > 2
+        && voters.contains(&node)
+        && count(Support::Doubtful) >= half
+        && count(Support::Reliable) <= half
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex};
+
+    use super::Support::{Absent, Doubtful, Reliable};
     use super::*;
+    use crate::metadata::command::Replica;
 
     #[test]
-    fn a_node_decides_only_if_it_completes_a_majority_that_could_do_without_it() {
-        // The number of voters, and the numbers of other available ones with which node 1 is needed.
-        for (voter_count, expected) in [(1, &[][..]), (2, &[]), (3, &[1]), (4, &[2]), (5, &[2])] {
-            let voters = Vec::from_iter((1..=voter_count).map(NodeId));
-            let is_needed =
-                |node, others: i32| is_deciding(NodeId(node), &voters, |voter| voter.0 <= others + 1);
-            assert_eq!(Vec::from_iter((0..voter_count).filter(|others| is_needed(1, *others))), expected);
-            assert!(!(0..voter_count).any(|others| is_needed(9, others)), "node 9 does not vote");
+    fn a_node_decides_if_it_completes_a_majority_that_could_do_without_it() {
+        for (others, expected) in [
+            (&[][..], false),
+            (&[Reliable], false),
+            (&[Reliable, Reliable], false),
+            (&[Reliable, Absent], true),
+            (&[Reliable, Doubtful], true),
+            (&[Doubtful, Doubtful], true),
+            (&[Absent, Absent], false),
+            (&[Reliable, Reliable, Absent], true),
+            (&[Reliable, Reliable, Reliable, Absent], false),
+            (&[Reliable, Reliable, Doubtful, Absent], true),
+        ] {
+            let voters = Vec::from_iter((0..=others.len() as i32).map(NodeId));
+            let support = |voter: NodeId| *others.get(voter.0 as usize).unwrap_or(&Reliable);
+            assert_eq!(
+                is_deciding(voters[others.len()], &voters, support),
+                expected,
+                "{} voters",
+                voters.len()
+            );
+            assert!(!is_deciding(NodeId(9), &voters, support), "node 9 does not vote");
+        }
+    }
+
+    #[test]
+    fn a_move_needs_the_node_only_while_other_nodes_are_down() {
+        let on = |nodes: &[i32]| -> Arc<[Replica]> {
+            nodes.iter().map(|node| Replica { node: NodeId(*node), peer: PeerId(1) }).collect()
+        };
+        for (adding, removing, down, expected) in [
+            (&[4][..], &[3][..], &[][..], false),
+            (&[4], &[3], &[2], true),
+            (&[4, 5, 6], &[1, 2, 3], &[], false),
+            (&[4, 5, 6], &[1, 2, 3], &[4, 5], true),
+        ] {
+            let partition = PartitionView {
+                group: RaftGroupId(1),
+                replicas: on(&[&[1, 2, 3], adding].concat()),
+                adding: on(adding),
+                removing: on(removing),
+                base_index: RaftIndex(0),
+                base: on(&[1, 2, 3]),
+                leader: None,
+                in_sync: [1, 2, 3].map(NodeId).into(),
+            };
+            let support = |node: NodeId| if down.contains(&node.0) { Absent } else { Reliable };
+            assert_eq!(is_needed_by(&partition, NodeId(1), support), expected, "{adding:?}, {down:?} down");
         }
     }
 }

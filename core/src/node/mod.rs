@@ -105,6 +105,9 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
     let OpenedNode { admin, console, registry, registry_port, local_admin_sockets, disk, metrics, .. } =
         opened;
     admin.set_directories(shared.directories.clone());
+    if config.disk_reserve.is_some_and(|bytes| bytes >= disk_budget::file_system_bytes(&config.data_dir)) {
+        admin.set_reserve_too_large();
+    }
     admin.set_running(view);
     let senders =
         shards.mailboxes.iter().map(|mailbox| Box::new(ShardMailbox(mailbox.clone())) as _).collect();

@@ -56,6 +56,8 @@ pub(crate) struct MembershipView {
     reversals: Arc<BTreeSet<PeerId>>,
     /// The nodes that this one has fenced because it is cut off from them, although other nodes reach them.
     pub(crate) reached_by_others: Arc<BTreeSet<NodeId>>,
+    /// See [`Snapshot::is_unreliable`].
+    pub(crate) unreliable: Arc<BTreeSet<NodeId>>,
     /// The voters of the metadata quorum; empty if all nodes vote.
     pub(crate) voters: Arc<BTreeSet<NodeId>>,
     /// The last known leaders that have said that they no longer lead.
@@ -224,6 +226,12 @@ impl Snapshot {
     #[must_use]
     pub fn is_down(&self, node: NodeId) -> bool {
         self.fenced.contains(&node) && !self.balancer.membership.reached_by_others.contains(&node)
+    }
+
+    /// Returns whether a node can store no records, or cannot reach all other nodes. It may still be in an ISR.
+    #[must_use]
+    pub fn is_unreliable(&self, node: NodeId) -> bool {
+        self.balancer.membership.unreliable.contains(&node)
     }
 
     /// Returns whether too many of a partition's replicas are down or lost for it to have a leader, and no leader says

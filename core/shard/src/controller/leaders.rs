@@ -337,6 +337,11 @@ impl ControllerHost {
             }
         }
         self.builder.set_reached_by_others(reached_by_others);
+        let is_unreliable = |node: &NodeId| {
+            context.has_disk_fault(*node)
+                || context.health.of(*node).impairment == Some(Impairment::PartialNetwork)
+        };
+        self.builder.set_unreliable(self.state.brokers().keys().copied().filter(is_unreliable).collect());
         let mut recipients = nodes;
         recipients.retain(|node| {
             due || self.leaders.skipped_nodes.contains(node) && !self.is_unregistered_node(context, *node)

@@ -71,6 +71,10 @@ fn a_rebalance_elects_no_preferred_leader_behind_a_cut_link() {
     cluster.wait("the two nodes lead nothing", FORMATION_TIMEOUT, |cluster| {
         cluster.agreed_leaders("t").is_some_and(|leaders| leaders[&3] < 4 && leaders[&4] < 4)
     });
+    cluster.wait("node 3, which reaches both, is not safe to stop", FORMATION_TIMEOUT, |cluster| {
+        http::get(&cluster.admin_address(3), "/health/safe-to-stop")
+            .is_ok_and(|(_, body)| body.contains("partitions could lose"))
+    });
     let (code, output) = cluster.try_command("cluster rebalance --timeout 60");
     assert!(
         code == Some(0) && output.contains("cannot reach all other nodes, so other nodes go on"),
@@ -108,7 +112,7 @@ fn a_node_is_not_safe_to_stop_while_a_majority_needs_it() {
     assert!((1..=5).all(|node| check(&cluster.admin_address(node), 30).0 == 200));
     cluster.stop(2);
     cluster.wait("a partition needs node 3", FORMATION_TIMEOUT, |cluster| {
-        check(&cluster.admin_address(3), 0).1.contains("1 partitions would lose their majority")
+        check(&cluster.admin_address(3), 0).1.contains("1 partitions could lose their majority")
     });
     assert_eq!([1, 4].map(|node| check(&cluster.admin_address(node), 1).0), [503, 200]);
     let admin = cluster.admin_address(3);
@@ -117,4 +121,29 @@ fn a_node_is_not_safe_to_stop_while_a_majority_needs_it() {
         cluster.restart(2);
         assert_eq!(waiting.join().unwrap().0, 200);
     });
+    // No record arrives, so this node stays in the ISR.
+    cluster.stop(2);
+    restart_with_full_disk(&mut cluster, 2);
+    cluster.wait_in_sync("three", FORMATION_TIMEOUT);
+    assert_eq!(check(&admin, 3).0, 503);
+    let (status, body) = http::get(&cluster.admin_address(2), "/health/ready").unwrap();
+    assert!(status == 503 && body.contains("disk_reserve exceeds the size of the disk"), "{body}");
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_new_topic_avoids_dead_nodes_that_are_not_fenced_yet() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("topic-beside-dead-nodes");
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    [4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("the others have noticed", FORMATION_TIMEOUT, |cluster| {
+        let has_noticed =
+            |body: String| [4, 5].iter().all(|dead| body.contains(&format!("node {dead} is unreachable")));
+        (1..=3).all(|node| {
+            http::get(&cluster.admin_address(node), "/health").is_ok_and(|(_, body)| has_noticed(body))
+        })
+    });
+    cluster.run_command("topic create t --partitions 10 --replicas 3");
+    cluster.wait_in_sync("t", FORMATION_TIMEOUT);
 }

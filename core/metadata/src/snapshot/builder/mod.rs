@@ -345,6 +345,15 @@ impl SnapshotBuilder {
         }
     }
 
+    /// Records the nodes that can store no records, or cannot reach all other nodes. Internal.
+    #[doc(hidden)]
+    pub fn set_unreliable(&mut self, nodes: BTreeSet<NodeId>) {
+        let known = &mut self.next_snapshot.balancer.membership.unreliable;
+        if **known != nodes {
+            (*known, self.dirty) = (Arc::new(nodes), true);
+        }
+    }
+
     /// Records the voters of the metadata quorum; none if all nodes vote. Internal.
     #[doc(hidden)]
     pub fn set_voters(&mut self, nodes: BTreeSet<NodeId>) {
