@@ -38,6 +38,25 @@ enum QuorumStep {
     Voters(BTreeSet<PeerId>),
 }
 
+impl QuorumStep {
+    /// Returns whether a majority of the voters after this step has every committed entry, and so also the one that has caused the
+    /// step. A node that lost its power before that entry still counts as up until its connection times out.
+    fn keeps_majority(&self, context: &ShardContext) -> bool {
+        let mut voters = context.driver.progress(GROUP);
+        match self {
+            Self::Voters(chosen) => voters.retain(|one| chosen.contains(&one.peer)),
+            Self::Members(Step::Change(MemberChange::Remove(peer)))
+                if voters.iter().any(|one| one.peer == *peer && one.is_voter) =>
+            {
+                voters.retain(|one| one.is_voter && one.peer != *peer);
+            }
+            Self::Members(_) => return true,
+        }
+        let commit = context.driver.commit(GROUP).unwrap_or_default();
+        2 * voters.iter().filter(|one| one.matched >= commit).count() > voters.len()
+    }
+}
+
 impl ControllerHost {
     /// Takes the next step towards the target members and the best voters, if this node is the active controller.
     pub(super) fn change_metadata_members(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
@@ -53,7 +72,11 @@ impl ControllerHost {
         if context.driver.is_changing_members(GROUP) {
             return;
         }
-        let proposed = match self.next_quorum_step(context) {
+        let step = self.next_quorum_step(context);
+        if !step.keeps_majority(context) {
+            return self.schedule_periodic_tasks(context, context.limits.timing.election_timeout_ms / 10);
+        }
+        let proposed = match step {
             QuorumStep::Members(Step::Wait) => return,
             QuorumStep::Members(Step::Reached) => return self.complete_quorum_change(context),
             // A joining node starts with only the member list, which differs from the founding nodes' initial state. It

@@ -134,7 +134,8 @@ fn a_node_is_not_safe_to_stop_while_a_majority_needs_it() {
 #[ignore = "slow: run tests/run-ignored"]
 fn a_new_topic_avoids_dead_nodes_that_are_not_fenced_yet() {
     let _machine = lock::machine_shared();
-    let mut cluster = start("topic-beside-dead-nodes");
+    // Without racks, which would take precedence for one replica.
+    let mut cluster = Cluster::start_with("topic-beside-dead-nodes", Options::default().shards(&[2; 5]));
     cluster.wait_healthy(FORMATION_TIMEOUT);
     [4, 5].into_iter().for_each(|node| cluster.kill(node));
     cluster.wait("the others have noticed", FORMATION_TIMEOUT, |cluster| {
@@ -146,4 +147,31 @@ fn a_new_topic_avoids_dead_nodes_that_are_not_fenced_yet() {
     });
     cluster.run_command("topic create t --partitions 10 --replicas 3");
     cluster.wait_in_sync("t", FORMATION_TIMEOUT);
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn a_removal_chooses_no_majority_of_voters_that_have_just_lost_their_power() {
+    let _machine = lock::machine_shared();
+    // The removal must arrive before their connections time out.
+    let mut options = Options::default().shards(&[1; 5]);
+    options.settings.push("election_timeout_ms = 1500".to_owned());
+    let mut cluster = Cluster::start_with("removal-beside-silent-voters", options);
+    cluster
+        .wait("all nodes vote", FORMATION_TIMEOUT, |cluster| super::life_cycle::voters(cluster).len() == 5);
+    let status = cluster.run_command("cluster status");
+    let controller = (1..=5).find(|node| status.contains(&format!("active controller {node}"))).unwrap();
+    // The lowest ids are preferred as voters.
+    let others = Vec::from_iter((1..=5).filter(|node| *node != controller));
+    others[..2].iter().for_each(|node| cluster.pause(*node));
+    for command in
+        [format!("cluster remove {} --timeout 40", others[3]), "topic create t --replicas 1".to_owned()]
+    {
+        program::run(
+            &command,
+            Command::new(server_binary()).args(command.split(' ')).args(["-b", &cluster.address(controller)]),
+        );
+    }
+    others[..2].iter().for_each(|node| cluster.resume(*node));
+    cluster.allow_in_log("was removed from the cluster");
 }

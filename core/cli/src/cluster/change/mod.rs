@@ -292,7 +292,9 @@ impl ClusterAdmin {
             }
             self.backoff_or_fail(response.error_code, response.error_message.as_ref())?;
         }
-        let timeout_message = format!("node {node} is still a member of the metadata quorum");
+        let timeout_message = format!(
+            "node {node} is still a member of the metadata quorum, because too few of the remaining voters are up: start the other nodes that are down, or remove them too"
+        );
         self.wait_until(&timeout_message, |view| !view.nodes.contains_key(&node))?;
         let text = format!(
             "node {node} is removed from the cluster: disable its service, and empty its data directory before reusing \
