@@ -41,10 +41,16 @@ fn five_consecutive_commits_run_every_test_and_a_change_selects_its_subject() {
         assert!(selection.len() < all.len() / 3 && selection.contains("client_go::sarama_round_trips"));
     }
 
-    let changed = ["core/mirror/src/lib.rs", "tests/tests/together/web_console/browser.rs", "README.md"];
-    let prefixes = ["mirror_", "application_moves::", "web_console::"];
+    let changed = ["core/docs/backup.md", "tests/tests/together/web_console/browser.rs", "README.md"];
+    let prefixes = ["backup::", "web_console::"];
     let concerned = all.iter().filter(|test| prefixes.iter().any(|prefix| test.starts_with(prefix)));
     assert_eq!(select(&all, 1_003, &changed), selections[0].iter().chain(concerned).cloned().collect());
+
+    let samples = [1_003, 1_008].map(|number| &select(&all, number, &["raft/src/lib.rs"]) - &selections[0]);
+    assert_ne!(samples[0], samples[1]);
+    for sample in samples {
+        assert!(sample.len() == 40 && sample.iter().all(|test| test.starts_with("large_clusters::")));
+    }
 
     let subjects = fs::read_to_string(paths::repository().join(".ci/subjects")).unwrap();
     for line in subjects.lines().filter(|line| !line.starts_with('#')) {
