@@ -51,32 +51,36 @@ impl Drop for Permit {
     }
 }
 
-/// Number of clusters of five or more nodes that run at once. They start by waiting for the disk, which uses no CPU time.
-const LARGE_CLUSTERS_MAX: usize = 4;
+/// Number of places for clusters of five or more nodes. They start by waiting for the disk, which uses no CPU time.
+const LARGE_CLUSTER_PLACES: usize = 4;
 
-/// The threads that have such a cluster, once for each.
+/// The threads that have such a cluster, once for each place.
 static LARGE_CLUSTERS: Mutex<Vec<ThreadId>> = Mutex::new(Vec::new());
 static LARGE_CLUSTER_ENDED: Condvar = Condvar::new();
 
 /// The permission to run a large cluster, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct LargeClusterPermit(ThreadId);
+pub(crate) struct LargeClusterPermit {
+    thread: ThreadId,
+    place_count: usize,
+}
 
-/// Waits until another large cluster may start. A test that has one does not wait for its second.
-pub(crate) fn wait_for_large_cluster() -> LargeClusterPermit {
-    let thread = std::thread::current().id();
-    let must_wait = |all: &mut Vec<ThreadId>| all.len() >= LARGE_CLUSTERS_MAX && !all.contains(&thread);
+/// Waits until another large cluster may start. A test that has one does not wait for its second. Proxies double the traffic
+/// between the nodes, so a cluster with them takes two places.
+pub(crate) fn wait_for_large_cluster(has_proxies: bool) -> LargeClusterPermit {
+    let (thread, place_count) = (std::thread::current().id(), 1 + usize::from(has_proxies));
+    let must_wait =
+        |all: &mut Vec<ThreadId>| all.len() + place_count > LARGE_CLUSTER_PLACES && !all.contains(&thread);
     let all = LARGE_CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
-    LARGE_CLUSTER_ENDED.wait_while(all, must_wait).unwrap_or_else(PoisonError::into_inner).push(thread);
-    LargeClusterPermit(thread)
+    let mut all = LARGE_CLUSTER_ENDED.wait_while(all, must_wait).unwrap_or_else(PoisonError::into_inner);
+    all.extend(std::iter::repeat_n(thread, place_count));
+    LargeClusterPermit { thread, place_count }
 }
 
 impl Drop for LargeClusterPermit {
     fn drop(&mut self) {
         let mut all = LARGE_CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(index) = all.iter().position(|thread| *thread == self.0) {
-            all.swap_remove(index);
-        }
+        all.extract_if(.., |thread| *thread == self.thread).take(self.place_count).for_each(drop);
         LARGE_CLUSTER_ENDED.notify_all();
     }
 }

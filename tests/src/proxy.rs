@@ -12,14 +12,23 @@
 //! A dead node refuses connections, and its peers rely on that (core/docs/safety.md, rule 17). The proxy
 //! therefore listens only while its node does, and it stops listening before it closes a dead node's
 //! connections.
+//!
+//! A proxy has one thread. Five nodes with five shards have a hundred connections, and a thread for each would take the CPU time
+//! that the nodes need.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// First bytes of every frame between nodes.
 const MAGIC: &[u8] = b"CHRK";
@@ -27,9 +36,9 @@ const MAGIC: &[u8] = b"CHRK";
 /// the versions and the shard count.
 const NODE_ID_OFFSET: usize = 64 + 4 + 8;
 const HANDSHAKE_BYTES: usize = NODE_ID_OFFSET + 4;
-/// Polling interval for new connections, and for noticing that the proxy is stopping.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Polling interval for the end of a cut. A cut among five nodes blocks about a hundred threads.
+/// Number of connections that may wait to be accepted. All shards of the other nodes connect at once.
+const BACKLOG: u32 = 1024;
+/// Polling interval for the end of a cut.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between attempts to connect to a dead node's port.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
@@ -98,15 +107,16 @@ impl NetworkFaults {
     }
 
     /// Writes a chunk at the rate of a connection.
-    fn write_paced(&self, mut output: &TcpStream, chunk: &[u8]) -> std::io::Result<()> {
+    async fn write_paced(&self, output: &mut OwnedWriteHalf, chunk: &[u8]) -> io::Result<()> {
         let rate = self.bytes_per_second.load(Ordering::Relaxed);
         if rate == 0 {
-            return output.write_all(chunk);
+            return output.write_all(chunk).await;
         }
-        chunk.chunks(PACKET_BYTES).try_for_each(|packet| {
-            std::thread::sleep(Duration::from_secs(packet.len() as u64) / rate);
-            output.write_all(packet)
-        })
+        for packet in chunk.chunks(PACKET_BYTES) {
+            sleep(Duration::from_secs(packet.len() as u64) / rate).await;
+            output.write_all(packet).await?;
+        }
+        Ok(())
     }
 
     /// Removes all cuts, delays and limits.
@@ -119,234 +129,188 @@ impl NetworkFaults {
 /// The proxy in front of one node.
 #[derive(Debug)]
 pub struct Proxy {
-    stopping: Arc<AtomicBool>,
-    acceptor: Option<JoinHandle<()>>,
+    /// The thread, which ends and closes all sockets when the sender is dropped.
+    running: Option<(oneshot::Sender<()>, std::thread::JoinHandle<()>)>,
 }
 
-/// State shared by the threads of a proxy.
+/// State shared by the tasks of a proxy.
 #[derive(Debug)]
 struct Shared {
     node: i32,
     listen_address: SocketAddr,
     node_address: SocketAddr,
     network_faults: Arc<NetworkFaults>,
-    stopping: Arc<AtomicBool>,
-    /// Set when the node is found to be dead. The accepting thread then closes its socket, and clears this
-    /// flag before it listens again.
-    is_node_dead: AtomicBool,
-    /// Whether the listening socket may be open. `is_node_dead` is cleared before the socket is opened.
-    is_listening: AtomicBool,
+    /// The task that owns the listening socket, while the node is alive.
+    acceptor: tokio::sync::Mutex<Option<JoinHandle<()>>>,
+    node_died: Notify,
 }
 
 impl Proxy {
-    /// Starts a proxy for `node` that listens on port `listen_address` and forwards to the node's port `node_address`.
+    /// Starts a proxy for `node` that listens on port `listen_port` and forwards to the node's port `node_port`.
     #[must_use]
     pub fn start(node: i32, listen_port: u16, node_port: u16, network_faults: Arc<NetworkFaults>) -> Self {
-        let stopping = Arc::new(AtomicBool::new(false));
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let shared = Arc::new(Shared {
             node,
             listen_address: address(listen_port),
             node_address: address(node_port),
             network_faults,
-            stopping: Arc::clone(&stopping),
-            is_node_dead: AtomicBool::new(false),
-            is_listening: AtomicBool::new(false),
+            acceptor: tokio::sync::Mutex::default(),
+            node_died: Notify::new(),
         });
-        let acceptor = std::thread::spawn(move || shared.accept_until_stopped());
-        Self { stopping, acceptor: Some(acceptor) }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let (runtime, (stop, stopped)) = (runtime.expect("a runtime can be created"), oneshot::channel());
+        runtime.spawn(shared.listen_while_node_is_alive());
+        Self { running: Some((stop, std::thread::spawn(move || _ = runtime.block_on(stopped)))) }
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.stopping.store(true, Ordering::SeqCst);
-        if let Some(acceptor) = self.acceptor.take() {
-            let _ = acceptor.join();
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            let _ = thread.join();
         }
     }
 }
 
 impl Shared {
-    fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::SeqCst)
+    async fn is_node_alive(&self) -> bool {
+        TcpStream::connect(self.node_address).await.is_ok()
     }
 
-    fn accept_until_stopped(self: &Arc<Self>) {
-        while !self.is_stopping() {
-            if TcpStream::connect(self.node_address).is_err() {
-                std::thread::sleep(PROBE_INTERVAL);
-                continue;
-            }
-            self.is_node_dead.store(false, Ordering::SeqCst);
-            self.is_listening.store(true, Ordering::SeqCst);
-            let bound = TcpListener::bind(self.listen_address).map(|listener| self.accept(&listener));
-            self.is_listening.store(false, Ordering::SeqCst);
-            if bound.is_err() {
-                // Earlier connections may still hold the port briefly.
-                std::thread::sleep(PROBE_INTERVAL);
-            }
-        }
-    }
-
-    /// Accepts connections until the node dies or the proxy stops. The listening socket is closed after this
-    /// returns.
-    fn accept(self: &Arc<Self>, listener: &TcpListener) {
-        listener.set_nonblocking(true).expect("a listener can be set not to block");
-        while !self.is_stopping() && !self.is_node_dead.load(Ordering::SeqCst) {
-            match listener.accept() {
-                Ok((peer_stream, _)) => {
-                    let shared = Arc::clone(self);
-                    std::thread::spawn(move || shared.serve(peer_stream));
+    async fn listen_while_node_is_alive(self: Arc<Self>) {
+        loop {
+            // Earlier connections may still hold the port briefly.
+            match self.is_node_alive().await.then(|| self.listen()) {
+                Some(Ok(listener)) => {
+                    let mut acceptor = self.acceptor.lock().await;
+                    *acceptor = Some(tokio::spawn(Arc::clone(&self).accept(listener)));
+                    drop(acceptor);
+                    self.node_died.notified().await;
                 }
-                Err(_) => std::thread::sleep(POLL_INTERVAL),
+                _ => sleep(PROBE_INTERVAL).await,
             }
         }
     }
 
-    /// Marks the node as dead. Returns once the proxy refuses connections, or is already listening for the
-    /// restarted node.
-    fn mark_node_dead(&self) {
-        self.is_node_dead.store(true, Ordering::SeqCst);
-        while self.is_node_dead.load(Ordering::SeqCst)
-            && self.is_listening.load(Ordering::SeqCst)
-            && !self.is_stopping()
-        {
-            std::thread::sleep(POLL_INTERVAL);
+    fn listen(&self) -> io::Result<TcpListener> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(self.listen_address)?;
+        socket.listen(BACKLOG)
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener) {
+        loop {
+            match listener.accept().await {
+                Ok((peer_stream, _)) => drop(tokio::spawn(Arc::clone(&self).serve(peer_stream))),
+                Err(_) => sleep(PROBE_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Returns once the proxy refuses connections.
+    async fn mark_node_dead(&self) {
+        let mut acceptor = self.acceptor.lock().await;
+        if let Some(task) = acceptor.take() {
+            task.abort();
+            let _ = task.await;
+            self.node_died.notify_one();
         }
     }
 
     /// Serves one connection. Any failure closes both sides.
-    fn serve(self: &Arc<Self>, mut peer_stream: TcpStream) {
-        let Some((from, mut handshake)) = self.read_handshake(&mut peer_stream) else { return };
-        if self.hold_while_blocked(from, &mut peer_stream, &mut handshake).is_none() {
-            return;
-        }
-        let Ok(mut node_stream) = TcpStream::connect(self.node_address) else {
-            self.mark_node_dead();
-            return;
-        };
-        let ready = node_stream
-            .set_nodelay(true)
-            .and(peer_stream.set_nodelay(true))
-            .and(node_stream.write_all(&handshake));
-        let (Ok(()), Ok(peer_stream_clone), Ok(node_stream_clone)) =
-            (ready, peer_stream.try_clone(), node_stream.try_clone())
-        else {
-            return;
-        };
-        let shared = Arc::clone(self);
-        let responses =
-            std::thread::spawn(move || shared.forward(from, &node_stream_clone, &peer_stream_clone, true));
-        self.forward(from, &peer_stream, &node_stream, false);
-        let _ = responses.join();
-    }
-
-    /// Reads the handshake. Returns the connecting node's id and the bytes read.
-    fn read_handshake(&self, peer_stream: &mut TcpStream) -> Option<(i32, Vec<u8>)> {
-        peer_stream.set_nonblocking(false).ok()?;
-        peer_stream.set_read_timeout(Some(POLL_INTERVAL)).ok()?;
-        let mut handshake = vec![0; HANDSHAKE_BYTES];
-        let mut length = 0;
-        while length < HANDSHAKE_BYTES {
-            match peer_stream.read(&mut handshake[length..]) {
-                Ok(0) => return None,
-                Ok(count) => length += count,
-                Err(error) if is_retriable(&error) && !self.is_stopping() => {}
-                Err(_) => return None,
-            }
-        }
+    async fn serve(self: Arc<Self>, mut peer_stream: TcpStream) -> io::Result<()> {
+        let mut received = vec![0; HANDSHAKE_BYTES];
+        peer_stream.read_exact(&mut received).await?;
         // Bytes that are not a frame are forwarded unchanged, for the node to handle.
-        let from = if handshake.starts_with(MAGIC) {
-            i32::from_le_bytes(handshake[NODE_ID_OFFSET..].try_into().expect("four bytes"))
-        } else {
-            -1
+        let from = match received.starts_with(MAGIC) {
+            true => i32::from_le_bytes(received[NODE_ID_OFFSET..].try_into().expect("four bytes")),
+            false => -1,
         };
-        Some((from, handshake))
-    }
-
-    /// Holds a new connection until the cut is healed, and collects what it sends. Returns `None` if it is closed first.
-    /// Every shard of a node that is cut off keeps connecting, so abandoned attempts must not keep their threads.
-    fn hold_while_blocked(&self, from: i32, stream: &mut TcpStream, received: &mut Vec<u8>) -> Option<()> {
-        stream.set_read_timeout(Some(BLOCKED_POLL_INTERVAL)).ok()?;
-        let mut buffer = [0; 1024];
+        // Every shard of a node that is cut off keeps connecting, so abandoned attempts must not keep their sockets.
         while self.is_blocked(from) {
-            match stream.read(&mut buffer) {
-                Ok(count @ 1..) => received.extend_from_slice(&buffer[..count]),
-                Err(error) if is_retriable(&error) => {}
-                _ => return None,
+            if let Ok(Ok(0) | Err(_)) =
+                timeout(BLOCKED_POLL_INTERVAL, peer_stream.read_buf(&mut received)).await
+            {
+                return Ok(());
             }
         }
-        Some(())
+        let Ok(mut node_stream) = TcpStream::connect(self.node_address).await else {
+            self.mark_node_dead().await;
+            return Ok(());
+        };
+        node_stream.set_nodelay(true)?;
+        peer_stream.set_nodelay(true)?;
+        node_stream.write_all(&received).await?;
+        let ((from_peer, mut to_peer), (from_node, mut to_node)) =
+            (peer_stream.into_split(), node_stream.into_split());
+        let (mut requests, shared) = (JoinSet::new(), Arc::clone(&self));
+        requests.spawn(async move { shared.forward(from, from_peer, &mut to_node).await });
+        let result = self.forward(from, from_node, &mut to_peer).await;
+        if !self.is_node_alive().await {
+            // ORDER: the proxy refuses connections before it closes those of the dead node.
+            self.mark_node_dead().await;
+        }
+        result
     }
 
     fn is_blocked(&self, from: i32) -> bool {
-        self.network_faults.fault_between(from, self.node).is_blocked && !self.is_stopping()
+        self.network_faults.fault_between(from, self.node).is_blocked
     }
 
-    fn wait_while_blocked(&self, from: i32) {
+    async fn wait_while_blocked(&self, from: i32) {
         while self.is_blocked(from) {
-            std::thread::sleep(BLOCKED_POLL_INTERVAL);
+            sleep(BLOCKED_POLL_INTERVAL).await;
         }
     }
 
-    /// Forwards bytes in one direction until one side closes. `is_from_node` is true for the direction from the
-    /// proxied node to the connecting node.
-    fn forward(self: &Arc<Self>, from: i32, input: &TcpStream, output: &TcpStream, is_from_node: bool) {
-        let (sender, receiver) = mpsc::sync_channel::<(Instant, Vec<u8>)>(DELAYED_CHUNKS_MAX);
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                for (due, chunk) in receiver {
-                    std::thread::sleep(due.saturating_duration_since(Instant::now()));
-                    self.wait_while_blocked(from);
-                    if self.network_faults.write_paced(output, &chunk).is_err() {
-                        let _ = input.shutdown(Shutdown::Both);
-                        return;
-                    }
-                }
-                let _ = output.shutdown(Shutdown::Write);
-            });
-            self.read_chunks(from, input, &sender);
-            if is_from_node && !self.is_stopping() && TcpStream::connect(self.node_address).is_err() {
-                // ORDER: the proxy refuses connections before it closes those of the dead node.
-                self.mark_node_dead();
+    /// Forwards bytes in one direction until one side closes.
+    async fn forward(
+        self: &Arc<Self>,
+        from: i32,
+        input: OwnedReadHalf,
+        output: &mut OwnedWriteHalf,
+    ) -> io::Result<()> {
+        let ((sender, mut receiver), mut reader) = (mpsc::channel(DELAYED_CHUNKS_MAX), JoinSet::new());
+        reader.spawn(Arc::clone(self).read_chunks(from, input, sender));
+        while let Some((due, chunk)) = receiver.recv().await {
+            // A timer would round the wait up to a millisecond.
+            if due > Instant::now() {
+                sleep_until(due).await;
             }
-            drop(sender);
-        });
-        if is_from_node || self.is_stopping() {
-            let _ = output.shutdown(Shutdown::Both);
-            let _ = input.shutdown(Shutdown::Both);
+            self.wait_while_blocked(from).await;
+            self.network_faults.write_paced(output, &chunk).await?;
         }
+        // The end of a connection does not pass a cut either.
+        self.wait_while_blocked(from).await;
+        Ok(())
     }
 
-    fn read_chunks(&self, from: i32, mut input: &TcpStream, sender: &mpsc::SyncSender<(Instant, Vec<u8>)>) {
-        if input.set_read_timeout(Some(Duration::from_millis(100))).is_err() {
-            return;
-        }
+    async fn read_chunks(
+        self: Arc<Self>,
+        from: i32,
+        mut input: OwnedReadHalf,
+        sender: mpsc::Sender<(Instant, Vec<u8>)>,
+    ) {
         let mut buffer = vec![0; CHUNK_BYTES];
-        while !self.is_stopping() {
-            self.wait_while_blocked(from);
-            match input.read(&mut buffer) {
-                Ok(0) => return,
-                Ok(count) => {
-                    let due = Instant::now() + self.network_faults.fault_between(from, self.node).delay;
-                    if sender.send((due, buffer[..count].to_vec())).is_err() {
-                        return;
-                    }
-                }
-                Err(error) if is_retriable(&error) => {}
-                Err(_) => return,
+        while let Ok(count @ 1..) = input.read(&mut buffer).await {
+            let due = Instant::now() + self.network_faults.fault_between(from, self.node).delay;
+            if sender.send((due, buffer[..count].to_vec())).await.is_err() {
+                return;
             }
+            self.wait_while_blocked(from).await;
         }
     }
-}
-
-fn is_retriable(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
+    use std::net::{Shutdown, TcpListener, TcpStream};
+    use std::time::Instant;
+
     use super::*;
     use crate::process::free_port;
 
@@ -381,7 +345,7 @@ mod tests {
                 Ok(stream) => break stream,
                 Err(error) => assert!(Instant::now() < deadline, "the proxy does not listen: {error}"),
             }
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep(PROBE_INTERVAL);
         };
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
         stream.write_all(&handshake_prefix(node, "")).expect("a hello can be sent");
@@ -401,7 +365,6 @@ mod tests {
         let (mut from_one, mut from_three) = (dial(front, 1), dial(front, 3));
         assert!(receives(&mut from_one, HANDSHAKE_BYTES) && receives(&mut from_three, HANDSHAKE_BYTES));
         network_faults.block_one_way(1, 2);
-        std::thread::sleep(POLL_INTERVAL * 50);
         from_one.write_all(b"held up").expect("the connection stays open");
         from_three.write_all(b"passes").expect("the connection stays open");
         assert!(receives(&mut from_three, 6), "the other direction is open");

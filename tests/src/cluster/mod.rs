@@ -170,7 +170,8 @@ impl Cluster {
     /// Creates a cluster without starting its nodes.
     #[must_use]
     pub fn prepare(name: &str, options: Options) -> Self {
-        let permit = (options.shards.len() >= 5).then(crate::admission::wait_for_large_cluster);
+        let permit = (options.shards.len() >= 5)
+            .then(|| crate::admission::wait_for_large_cluster(options.with_proxies));
         let directory = paths::scratch(name);
         let network_faults = Arc::new(NetworkFaults::default());
         let count = i32::try_from(options.shards.len()).expect("a few nodes");
