@@ -24,7 +24,7 @@ fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
     let (cluster, anonymous_browser) = start("web-sessions", 3);
     cluster.add_user("alice", "first");
     cluster.run_ok("topic create secret --partitions 3");
-    cluster.run_ok("topic create open --partitions 3");
+    cluster.run_ok("topic create open --partitions 3 --replicas 3");
     cluster.run_ok("acl add --allow-principal User:alice --operation Describe --topic open");
     assert_eq!(
         anonymous_browser.get("/topics?q=a").header("Location"),
@@ -51,20 +51,17 @@ fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
         cluster.ids().into_iter().all(|node| !cluster.log(node).contains("refused")),
         "lists must log no denial"
     );
-    for partition in ["0", "1", "2"] {
-        alice
-            .post("/topics/open/send", &[("partition", partition)])
-            .expect(403, "TOPIC_AUTHORIZATION_FAILED");
-    }
     let has_line = |node, words: &[&str]| {
         cluster.log(node).lines().any(|line| words.iter().all(|word| line.contains(word)))
     };
-    assert!(
-        cluster
-            .ids()
-            .into_iter()
-            .all(|node| has_line(node, &["refused", "User:alice", "Produce", "127.0.0.1"]))
-    );
+    // The console sends a record to the leader that it knows, so each node must lead for a while.
+    for node in cluster.ids() {
+        cluster.run_ok(&format!("cluster move-leader open 0 {node}"));
+        eventually("the leader has logged the denial", TIMEOUT, || {
+            alice.post("/topics/open/send", &[("partition", "0")]).expect(403, "TOPIC_AUTHORIZATION_FAILED");
+            has_line(node, &["refused", "User:alice", "Produce", "127.0.0.1"])
+        });
+    }
 
     let admin = anonymous_browser.log_in("admin", &read_password(&cluster.admin_properties()));
     admin.submit("/topics/secret/send", &[("value", &"x".repeat(100_000))]);
