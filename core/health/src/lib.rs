@@ -75,7 +75,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    NoController "no_controller" Critical "start or reconnect a majority of the voters of the metadata quorum",
+    NoController "no_controller" Critical "start or reconnect a majority of the voters of the metadata quorum, and, if those have restarted, of all nodes",
     ShardUnresponsive "shard_unresponsive" Critical "check the node's CPU and disk, and restart it if this lasts",
     DiskStalled "disk_stalled" Critical "check the disk and the kernel log",
     DiskFull "disk_full" Critical "delete records or topics, lower their retention, or add space",

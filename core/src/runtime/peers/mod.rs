@@ -302,6 +302,7 @@ impl Peers {
         let messages = self.vote_gate.borrow_mut().pass(
             messages,
             || self.is_accepted(),
+            || vote_gate::may_elect_controller(&self.router.snapshot(), |node| self.has_accepted(node)),
             |node| self.is_registered(node),
         );
         if messages.is_empty() {
@@ -359,12 +360,7 @@ impl Peers {
     /// Returns whether this process is registered, or is a majority together with the nodes that have accepted this shard.
     fn is_accepted(&self) -> bool {
         let Some(network) = &self.network else { return true };
-        let (snapshot, connected) = (self.router.snapshot(), self.connected.borrow());
-        // A node on an empty directory knows of no start, and accepts every copy.
-        let has_accepted = |node: NodeId| {
-            let directory = snapshot.brokers.get(&node).map(|broker| broker.directory);
-            node == network.node || connected.get(&node).is_some_and(|peer| Some(peer.directory) == directory)
-        };
+        let (snapshot, has_accepted) = (self.router.snapshot(), |node| self.has_accepted(node));
         let accepting_count = || snapshot.brokers.keys().filter(|node| has_accepted(**node)).count();
         // Metadata that is still being rebuilt may not list this node yet.
         snapshot.brokers.get(&network.node).is_some_and(|own| {
@@ -373,6 +369,15 @@ impl Peers {
                 || 2 * accepting_count() > snapshot.brokers.len()
                     && snapshot.is_majority_of_voters(has_accepted)
         })
+    }
+
+    /// Returns whether a node is this one, or has accepted this shard's connection. One on an empty directory does not count,
+    /// because it knows of no start, and accepts every copy.
+    fn has_accepted(&self, node: NodeId) -> bool {
+        let snapshot = self.router.snapshot();
+        let directory = snapshot.brokers.get(&node).map(|broker| broker.directory);
+        node == snapshot.node
+            || self.connected.borrow().get(&node).is_some_and(|peer| Some(peer.directory) == directory)
     }
 
     /// Returns whether the connected process of a node is the registered one. An older release always counts as that,

@@ -1,17 +1,19 @@
-//! Keeps a process out of the elections of partitions until it is known not to run on an outdated copy of its directory
+//! Keeps a process out of elections until it is known not to run on an outdated copy of its directory
 //! (core/docs/safety.md, rule 8). Pure; one per shard.
 //!
 //! A node that was down has missed the starts of the others, and accepts such a copy. The two may be a majority of a
-//! partition, though not of the cluster. The metadata quorum needs no such gate, because all nodes are its voters.
+//! partition or of the metadata quorum's voters, though not of the cluster.
 //!
 //! Invariant: until a majority of the nodes has accepted this process, its votes and its requests for votes go only to
-//! registered processes. The others get the newest one of each Raft group afterwards, which Raft takes for a delay.
+//! registered processes. The others get the newest one of each Raft group afterwards, which Raft takes for a delay. For the
+//! metadata quorum, the nodes that the cluster has given up do not count.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_raft::eraftpb::MessageType;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
+use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::shard::message::{PeerMessage, PeerOut};
 
 #[derive(Debug, Default)]
@@ -20,7 +22,7 @@ pub(super) struct VoteGate {
     held: BTreeMap<(NodeId, RaftGroupId), PeerOut>,
 }
 
-/// Returns the partition whose election a message is part of.
+/// Returns the Raft group whose election a message is part of.
 fn election_of(message: &PeerMessage) -> Option<RaftGroupId> {
     use MessageType::{MsgRequestPreVote, MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse};
     let PeerMessage::Raft { group, message } = message else { return None };
@@ -28,7 +30,26 @@ fn election_of(message: &PeerMessage) -> Option<RaftGroupId> {
         message.get_msg_type(),
         MsgRequestPreVote | MsgRequestPreVoteResponse | MsgRequestVote | MsgRequestVoteResponse
     );
-    (is_election && *group != RaftGroupId::METADATA).then_some(*group)
+    is_election.then_some(*group)
+}
+
+/// Returns whether enough nodes have accepted this process for it to take part in electing an active controller.
+pub(super) fn may_elect_controller(snapshot: &Snapshot, has_accepted: impl Fn(NodeId) -> bool) -> bool {
+    let voters = BTreeSet::from_iter(snapshot.voters());
+    // Without observers, the election itself needs a majority of all nodes.
+    if !snapshot.brokers.contains_key(&snapshot.node)
+        || snapshot.brokers.keys().all(|node| voters.contains(node))
+    {
+        return true;
+    }
+    let mut counted = BTreeSet::new();
+    counted
+        .extend(snapshot.topics.values().flat_map(|topic| &topic.partitions).flat_map(PartitionView::nodes));
+    // A copy from a stop of the whole cluster has most nodes as fenced, so only the loss of its replicas shows that one is gone.
+    let has_partitions = !counted.is_empty();
+    let is_gone = |node: &NodeId| has_partitions && snapshot.fenced.contains(node) && !has_accepted(*node);
+    counted.extend(snapshot.brokers.keys().filter(|node| !is_gone(node)));
+    2 * counted.iter().filter(|node| has_accepted(**node)).count() > counted.len()
 }
 
 impl VoteGate {
@@ -38,6 +59,7 @@ impl VoteGate {
         &mut self,
         messages: Vec<PeerOut>,
         is_accepted: impl FnOnce() -> bool,
+        may_elect_controller: impl Fn() -> bool,
         is_registered: impl Fn(NodeId) -> bool,
     ) -> Vec<PeerOut> {
         if self.is_open {
@@ -50,6 +72,10 @@ impl VoteGate {
         let mut passed = Vec::new();
         for out in messages {
             match election_of(&out.message).filter(|_| !is_registered(out.node)) {
+                Some(group) if group == RaftGroupId::METADATA && may_elect_controller() => {
+                    self.held.remove(&(out.node, group));
+                    passed.push(out);
+                }
                 Some(group) => _ = self.held.insert((out.node, group), out),
                 None => passed.push(out),
             }
@@ -62,7 +88,12 @@ impl VoteGate {
 mod tests {
     use chronik_raft::eraftpb::Message;
 
+    use uuid::Uuid;
+
     use super::*;
+    use crate::metadata::command::{Command, PartitionAssignment, Replica};
+    use crate::metadata::snapshot::SnapshotBuilder;
+    use crate::metadata::state::MetadataState;
 
     fn message(node: i32, group: RaftGroupId, kind: MessageType) -> PeerOut {
         let mut message = Message::default();
@@ -73,8 +104,8 @@ mod tests {
     #[test]
     fn votes_for_an_unregistered_process_wait_until_a_majority_has_accepted_this_one() {
         let (mut gate, group) = (VoteGate::default(), RaftGroupId(7));
-        let mut receivers = |messages, is_accepted| {
-            let passed = gate.pass(messages, || is_accepted, |node| node == NodeId(2));
+        let mut receivers = |messages, is_accepted, may_elect| {
+            let passed = gate.pass(messages, || is_accepted, || may_elect, |node| node == NodeId(2));
             Vec::from_iter(passed.iter().map(|out| out.node.0))
         };
         let messages = vec![
@@ -84,8 +115,55 @@ mod tests {
             message(4, RaftGroupId::METADATA, MessageType::MsgRequestVote),
             message(5, group, MessageType::MsgAppendResponse),
         ];
-        assert_eq!(receivers(messages, false), [2, 4, 5]);
-        assert_eq!(receivers(Vec::new(), true), [3]);
-        assert_eq!(receivers(vec![message(4, group, MessageType::MsgRequestVote)], false), [4]);
+        assert_eq!(receivers(messages, false, false), [2, 5]);
+        let votes =
+            [group, RaftGroupId::METADATA].map(|group| message(6, group, MessageType::MsgRequestVote));
+        assert_eq!(receivers(votes.into(), false, true), [6]);
+        assert_eq!(receivers(Vec::new(), true, false), [3, 4, 6]);
+        assert_eq!(receivers(vec![message(4, group, MessageType::MsgRequestVote)], false, false), [4]);
+    }
+
+    /// Returns the metadata of node 1 of five, whose only partition is on the `hosts`.
+    fn metadata(voters: &[i32], hosts: &[i32], fenced: &[i32], unregistered: &[i32]) -> Snapshot {
+        let mut commands = Vec::from_iter((1..=5).map(|node| Command::RegisterBroker {
+            node: NodeId(node),
+            directory: Uuid::from_u128(node as u128),
+            incarnation: Uuid::nil(),
+            rack: None,
+            listeners: BTreeMap::new(),
+            raft: None,
+        }));
+        let replica =
+            |node: &i32| Replica { node: NodeId(*node), peer: chronik_wal::types::PeerId(10 + *node as u64) };
+        let replicas = hosts.iter().map(replica).collect();
+        commands.extend((!hosts.is_empty()).then(|| Command::CreateTopic {
+            id: Uuid::max(),
+            name: "t".into(),
+            configs: BTreeMap::new(),
+            partitions: vec![PartitionAssignment { group: RaftGroupId(1), replicas, first_leader: None }],
+        }));
+        commands.extend(unregistered.iter().map(|node| Command::UnregisterBroker { node: NodeId(*node) }));
+        let (mut state, mut builder) =
+            (MetadataState::default(), SnapshotBuilder::new(NodeId(1), 1, BTreeMap::new()));
+        commands.iter().for_each(|command| builder.apply(&state.apply(command).unwrap(), &state));
+        builder.set_voters(voters.iter().copied().map(NodeId).collect());
+        fenced.iter().for_each(|node| builder.set_broker_reachable(NodeId(*node), false));
+        builder.current().clone()
+    }
+
+    #[test]
+    fn two_of_three_voters_elect_a_controller_only_if_the_other_nodes_are_gone() {
+        let voters = [1, 2, 3];
+        for (case, snapshot, expected) in [
+            ("all nodes vote", metadata(&[], &[3, 4, 5], &[], &[]), true),
+            ("the others were up", metadata(&voters, &[1, 2], &[], &[]), false),
+            ("they have replicas", metadata(&voters, &[3, 4, 5], &[3, 4, 5], &[]), false),
+            ("no node has replicas", metadata(&voters, &[], &[3, 4, 5], &[]), false),
+            ("unregistered ones have replicas", metadata(&voters, &[1, 4, 5], &[3], &[5]), false),
+            ("their replicas were rebuilt", metadata(&voters, &[1, 2, 3], &[3, 4, 5], &[]), true),
+        ] {
+            assert_eq!(may_elect_controller(&snapshot, |node| node.0 <= 2), expected, "{case}");
+            assert!(may_elect_controller(&snapshot, |node| node.0 <= 3), "{case}");
+        }
     }
 }

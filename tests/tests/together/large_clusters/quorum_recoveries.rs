@@ -110,8 +110,9 @@ fn former_voters_yield_to_a_recovered_quorum_with_several_voters() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("displaced-voters", options(7, &[]));
     cluster.wait("there are five voters", FORMATION_TIMEOUT, |cluster| voters(cluster).len() == 5);
-    let former = voters(&cluster)[..3].to_vec();
-    let survivors = Vec::from_iter((1..=7).filter(|node| !former.contains(node)).take(3));
+    // Restarted voters elect a controller only if most nodes are up.
+    let former = voters(&cluster)[..4].to_vec();
+    let survivors = Vec::from_iter((1..=7).filter(|node| !former.contains(node)));
     let all = cluster.ids();
     kill_at_once(&mut cluster, &all);
     recover(&cluster, *survivors.iter().max().unwrap());
@@ -185,4 +186,40 @@ fn the_quorum_is_recovered_on_an_observer_and_every_partition_keeps_its_records(
     cluster.restart(observers[0]);
     cluster.wait_healthy(FORMATION_TIMEOUT);
     assert_eq!((cluster.readable("t"), voters(&cluster).len()), (200, 5));
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn an_outdated_copy_elects_no_controller_with_a_voter_that_has_missed_its_start() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("copied-voter", options(5, &["a", "a", "a", "b", "c"]));
+    cluster.allow_in_log("outdated copy");
+    cluster.wait("there are three voters", FORMATION_TIMEOUT, |cluster| voters(cluster).len() == 3);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    let (copied, behind) = (4, 5);
+    let (copy, disk) = (cluster.directory().join("copy"), cluster.directory().join("disk"));
+    kill_at_once(&mut cluster, &[1, 2, 3, 4, 5]);
+    program::run("cp", Command::new("cp").arg("-a").arg(cluster.data_dir(copied)).arg(&copy));
+    (1..=4).for_each(|node| cluster.spawn(node));
+    (1..=4).for_each(|node| _ = cluster.wait_responding(node, FORMATION_TIMEOUT));
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
+    cluster.fill("t", 0, 10, 100);
+    kill_at_once(&mut cluster, &[1, 2, 3, 4]);
+    fs::rename(cluster.data_dir(copied), &disk).unwrap();
+    fs::rename(&copy, cluster.data_dir(copied)).unwrap();
+
+    [copied, behind].into_iter().for_each(|node| cluster.spawn(node));
+    let lacks_controller = |cluster: &Cluster| {
+        cluster.health(behind).is_some_and(|health| health.body.to_string().contains("no_controller"))
+    };
+    cluster.wait("the two run without a controller", FORMATION_TIMEOUT, |cluster| lacks_controller(cluster));
+    std::thread::sleep(Duration::from_secs(5));
+    assert!(lacks_controller(&cluster));
+    (1..=3).for_each(|node| cluster.spawn(node));
+    eventually("the copy exits", FORMATION_TIMEOUT, || cluster.has_exited(copied));
+    cluster.wipe(copied);
+    fs::rename(&disk, cluster.data_dir(copied)).unwrap();
+    cluster.spawn(copied);
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 10);
 }
