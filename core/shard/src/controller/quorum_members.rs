@@ -30,8 +30,13 @@ const ALL_VOTE_MAX: usize = 3;
 const DEAD_AFTER_MS: u64 = 10_000;
 const DEAD_AFTER_ELECTION_TIMEOUTS: u64 = 10;
 
-/// The time since which each member has been absent, as the active controller sees it.
+/// The time since which each member has been absent. It outlasts elections, which a voter in a crash loop may cause more often
+/// than a dead one can be replaced.
 pub(super) type Absences = BTreeMap<PeerId, u64>;
+
+fn continued(earlier: &Absences, absent: impl Iterator<Item = PeerId>, now_ms: u64) -> Absences {
+    absent.map(|peer| (peer, earlier.get(&peer).copied().unwrap_or(now_ms))).collect()
+}
 
 enum QuorumStep {
     Members(Step),
@@ -61,7 +66,7 @@ impl ControllerHost {
     /// Takes the next step towards the target members and the best voters, if this node is the active controller.
     pub(super) fn change_metadata_members(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
         if !matches!(context.driver.leadership(GROUP), Some(Leadership::Leader { .. })) {
-            return self.absences.clear();
+            return self.track_unreachable_members(context);
         }
         self.track_absences(context);
         if context.driver.is_joint(GROUP) {
@@ -109,8 +114,14 @@ impl ControllerHost {
         };
         let absent =
             context.driver.progress(GROUP).into_iter().map(|one| one.peer).filter(|peer| !is_up(*peer));
-        let since = |peer| (peer, self.absences.get(&peer).copied().unwrap_or(context.now.mono_ms));
-        self.absences = absent.map(since).collect();
+        self.absences = continued(&self.absences, absent, context.now.mono_ms);
+    }
+
+    /// A node that does not lead knows only which members it cannot reach.
+    fn track_unreachable_members(&mut self, context: &ShardContext) {
+        let is_reached = |node: NodeId| node == context.node || context.nodes_up.contains(&node);
+        let absent = self.state.metadata_replicas().replicas.iter().filter(|member| !is_reached(member.node));
+        self.absences = continued(&self.absences, absent.map(|member| member.peer), context.now.mono_ms);
     }
 
     /// Describes the members of the Raft configuration. Empty unless this node leads.

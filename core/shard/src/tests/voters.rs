@@ -50,6 +50,22 @@ fn dead_voters_are_replaced_until_too_few_nodes_are_left() {
 }
 
 #[test]
+fn dead_voters_are_replaced_although_another_one_keeps_crashing() {
+    let mut cluster = cluster_in("-------");
+    let before = Vec::from_iter(voters(&mut cluster));
+    let (dead, crashing) = (&before[..2], before[2]);
+    dead.iter().for_each(|node| cluster.kill(*node, true));
+    for _ in 0..4 {
+        cluster.kill(crashing, true);
+        cluster.advance(4_000);
+        cluster.restart(crashing);
+        cluster.advance(4_000);
+    }
+    let after = voters(&mut cluster);
+    assert!(dead.iter().all(|node| !after.contains(node)), "{after:?}");
+}
+
+#[test]
 fn a_restart_changes_no_voter() {
     let mut cluster = cluster_in("------");
     let before = voters(&mut cluster);
