@@ -218,6 +218,9 @@ impl Replication {
                 throttled_member.round_trip_us = (3 * throttled_member.round_trip_us + took_us) / 4;
             }
             throttled_member.is_queued = true;
+            let unsent = *throttled_member;
+            throttled_member.precharged_bytes = 0;
+            self.refund_unsent(context, unsent);
             let configured = context
                 .partitions
                 .get(&group)
@@ -249,10 +252,7 @@ impl Replication {
                 .clamp(APPEND_BYTES_MIN, APPEND_BYTES_MAX);
             throttled_member.sent_at_ms = Some(now_ms);
             if let Some(rate) = rate {
-                // Refund the advance charge of an append that was never sent.
-                let charged_index = std::mem::replace(&mut throttled_member.budget_index, budget_index);
-                self.throttle.budgets.sent[charged_index]
-                    .refund(throttled_member.precharged_bytes, throttled_member.rate);
+                throttled_member.budget_index = budget_index;
                 budget.charge(bytes, rate, now_ms);
                 (throttled_member.precharged_bytes, throttled_member.rate) = (bytes, rate);
             }
@@ -274,8 +274,9 @@ impl Replication {
         };
         let (throttled_member, bytes) =
             (self.throttle.members.entry((group, to)).or_default(), payload_bytes(message));
-        // A snapshot may take the place of the append that was charged in advance.
-        if bytes > 0 || (message.has_snapshot() && throttled_member.precharged_bytes > 0) {
+        // The append that was charged in advance may turn out to be a snapshot, or to have only empty entries.
+        let is_copy = message.has_snapshot() || !message.entries.is_empty();
+        if bytes > 0 || (is_copy && throttled_member.precharged_bytes > 0) {
             let budget_index = throttled_member.budget_index;
             let budget = &self.throttle.budgets.sent[budget_index];
             budget.refund(std::mem::take(&mut throttled_member.precharged_bytes), throttled_member.rate);

@@ -220,3 +220,32 @@ fn a_catch_up_that_starts_with_a_snapshot_is_charged_only_for_the_bytes_sent() {
         assert_eq!(cluster.high_watermark(lagging_node, group), BATCHES as i64 + 1, "{side}");
     }
 }
+
+/// The advance charge of 128 KiB would take two minutes at this rate.
+#[test]
+fn a_move_under_a_low_throttle_waits_only_for_the_bytes_sent() {
+    for (record_count, leader_changes) in [(0, 0), (0, 2), (3, 0), (3, 2)] {
+        let mut cluster = cluster_with_rate("leader.replication.throttled.rate", 1_000);
+        let group = cluster.create_topic_with_replicas(
+            TOPIC,
+            1,
+            1,
+            &[("leader.replication.throttled.replicas", "*")],
+        );
+        let leader = cluster.wait_for_leader(group);
+        for _ in 0..record_count {
+            assert_eq!(cluster.produce(leader, group, batch_of_size(100), Acks::All).error, ErrorCode::None);
+        }
+        for _ in 0..leader_changes {
+            cluster.kill(leader, true);
+            cluster.restart(leader);
+            cluster.advance(5_000);
+        }
+        reassign(&mut cluster, &[1, 2, 3]);
+        cluster.advance(20_000);
+        assert!(
+            !partition_view(&cluster).is_reassigning(),
+            "{record_count} records, {leader_changes} restarts"
+        );
+    }
+}
