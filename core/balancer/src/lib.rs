@@ -11,6 +11,7 @@
 
 #![warn(unreachable_pub)]
 
+mod idle_drains;
 mod meter;
 mod model;
 mod moves;
@@ -37,6 +38,7 @@ use chronik_net_codec::messages::UpdateFeaturesRequest;
 use chronik_net_codec::tags;
 use chronik_wal_format::types::{NodeId, PeerId};
 
+use self::idle_drains::IdleDrains;
 use self::meter::{Meter, SAMPLES};
 use self::model::Model;
 use self::moves::Moves;
@@ -81,6 +83,7 @@ pub struct Balancer {
     paused_ms: Option<(u64, u64)>,
     /// The health warning about that.
     pause_problem: Option<String>,
+    idle_drains: IdleDrains,
     logged_problems: Vec<String>,
     /// The newest replica when no reassignment of an operator was running.
     settled_peer: Option<PeerId>,
@@ -250,6 +253,7 @@ impl Balancer {
             pause.problem(snapshot, now_ms - since_ms, has_dead_replicas(snapshot, &self.nodes, now_ms))
         });
         self.paused = paused;
+        self.idle_drains.observe(snapshot, now_ms);
         let (mut change, elections) = self.moves.advance(snapshot, &self.meter, &self.nodes, now_ms, wall_ms);
         self.own_targets.extend(change.starts.iter().map(|(key, [_, target], _)| (*key, target.clone())));
         change.hints = self.plan.hints.clone();
@@ -272,11 +276,21 @@ impl Balancer {
         requests
     }
 
+    fn problems(&self) -> impl Iterator<Item = String> {
+        self.plan
+            .summary
+            .problems
+            .iter()
+            .chain(&self.pause_problem)
+            .cloned()
+            .chain(self.idle_drains.problems())
+    }
+
     fn status(&self, snapshot: &Snapshot, now_ms: u64) -> Status {
         let mut status = self.moves.status();
         (status.enabled, status.paused, status.plan) =
             (snapshot.balancer.config.is_enabled, self.paused.clone(), self.plan.summary.clone());
-        status.plan.problems.extend(self.pause_problem.clone());
+        status.plan.problems = self.problems().collect();
         (status.reassignment_count, status.reassignments) =
             (self.moves.progress.count(), self.moves.progress.list(snapshot, now_ms));
         status
@@ -286,10 +300,9 @@ impl Balancer {
     #[doc(hidden)]
     #[must_use]
     pub fn conditions(&self, snapshot: &Snapshot) -> Conditions {
-        let (mut conditions, problems) =
-            (Conditions::default(), self.plan.summary.problems.iter().chain(&self.pause_problem));
-        for problem in problems.filter(|_| snapshot.balancer.config.is_enabled) {
-            conditions.add(Kind::BalancerProblem, snapshot.node.0, problem);
+        let mut conditions = Conditions::default();
+        for problem in self.problems().filter(|_| snapshot.balancer.config.is_enabled) {
+            conditions.add(Kind::BalancerProblem, snapshot.node.0, &problem);
         }
         self.moves.progress.add_conditions(snapshot, &mut conditions);
         conditions

@@ -197,6 +197,10 @@ impl Moves {
         self.removed.retain(|(at_ms, ..)| now_ms < at_ms + window_ms);
         self.failed_at_ms.retain(|_, at_ms| now_ms < *at_ms + REST_WINDOWS * window_ms);
         for (key, mut one) in std::mem::take(&mut self.running) {
+            // It would keep its slots from other moves, and its partition from being rebuilt.
+            if self.progress.is_stalled_by_impaired_node(key) {
+                one.cancellation.get_or_insert("cancelled, because the new node is impaired");
+            }
             match one.advance(snapshot, nodes, now_ms, &mut change, &mut elections) {
                 Some(outcome) => self.end(one, outcome, meter, now_ms, wall_ms),
                 None => _ = self.running.insert(key, one),

@@ -46,8 +46,8 @@ impl Wait {
                 (format!("node {node}, which is down"), "start that node, or run `cluster drain` for it")
             }
             Self::ImpairedNode(node) => (
-                format!("node {node}, which is impaired or has a full disk"),
-                "check the disk and the network of that node, or run `cluster drain` for it",
+                format!("node {node}, which is impaired, has a full disk or does not find the object store"),
+                "check the disk, the network and the store of that node, or run `cluster drain` for it",
             ),
             Self::Throttle => (
                 "a replication throttle".into(),
@@ -158,6 +158,10 @@ impl Progress {
 
     pub(crate) fn is_stalled_by_throttle(&self, key: PartitionKey) -> bool {
         self.moves.get(&key).is_some_and(|one| one.is_stalled && one.wait == Wait::Throttle)
+    }
+
+    pub(crate) fn is_stalled_by_impaired_node(&self, key: PartitionKey) -> bool {
+        self.moves.get(&key).is_some_and(|one| one.is_stalled && matches!(one.wait, Wait::ImpairedNode(_)))
     }
 
     /// Returns the bytes that each reassignment has yet to copy to a node.

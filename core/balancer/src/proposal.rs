@@ -196,7 +196,7 @@ impl Model<'_> {
                     format!("node {id} is drained or draining, and is left alone until `cluster add {id}`")
                 }
                 NodeState::Avoided => {
-                    format!("node {id} is impaired or has just recovered, and gets nothing")
+                    format!("node {id} is impaired, lacks the object store or has just recovered, and gets nothing")
                 }
                 NodeState::Healthy if is_tight => {
                     format!("the disk of node {id} is so full that it takes load only from equally full ones")

@@ -210,7 +210,7 @@ fn nothing_moves_while_the_cluster_is_in_doubt_or_the_operator_objects() {
     };
     check("% of the load off the busiest shard", |fixture| fixture.set("enable", "false"));
     check("nothing to move", |fixture| fixture.set("excluded.topics", "other,ord*"));
-    check("nothing to move", |fixture| {
+    check("the drain of node 3 is unfinished", |fixture| {
         fixture.apply(&Command::MarkDraining { node: NodeId(3), draining: true })
     });
     check("node 2 does not report", |fixture| fixture.second_report = |_| Err("hung".into()));
@@ -472,4 +472,43 @@ fn a_pause_is_reported_although_it_ends_between_the_restarts_of_a_node() {
         fixture.run(120);
     }
     assert!(has_problem(&fixture, "nodes keep restarting"));
+}
+
+#[test]
+fn an_unfinished_drain_is_reported_until_it_is_undone() {
+    let mut fixture = Fixture::new(5);
+    for (node, draining) in [(5, true), (3, true), (3, false)] {
+        fixture.apply(&Command::MarkDraining { node: NodeId(node), draining });
+        fixture.run(60);
+        assert!(!has_problem(&fixture, "is unfinished"));
+        fixture.run(120);
+        assert_eq!(has_problem(&fixture, "is unfinished"), (node, draining) == (3, true));
+    }
+}
+
+#[test]
+fn a_rebuild_that_stalls_on_an_impaired_node_goes_to_another() {
+    let mut fixture = Fixture::new(5);
+    fixture.set("enable", "false");
+    for partition in 0..6 {
+        let replicas = [1, 3, 4]
+            .map(|node| Replica { node: NodeId(node), peer: PeerId((100 + 10 * partition + node) as u64) });
+        fixture.apply(&Command::PlaceReplicas { id: TOPIC, partition, replicas: replicas.into() });
+    }
+    fixture.run(1);
+    fixture.completes_copies = false;
+    fixture.builder.set_broker_reachable(NodeId(3), false);
+    fixture.set("dead.node.ms", "1000");
+    fixture.set("enable", "true");
+    fixture.run(60);
+    assert!(fixture.replicas_on(2) > 0);
+    fixture.second_report = |mut report| {
+        report.shards[0].is_healthy = false;
+        Ok(report)
+    };
+    fixture.run(180);
+    assert_eq!(fixture.replicas_on(2), 0);
+    fixture.completes_copies = true;
+    fixture.run(120);
+    assert_eq!([2, 3, 5].map(|node| fixture.replicas_on(node)), [0, 0, 6]);
 }

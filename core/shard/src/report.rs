@@ -320,7 +320,8 @@ impl Shard {
         let context = &mut self.context;
         let is_healthy = context.is_serving()
             && context.health.of(context.node).impairment.is_none()
-            && !context.health.of(context.node).is_recovering;
+            && !context.health.of(context.node).is_recovering
+            && context.unfit_nodes().all(|node| node != context.node);
         let mut report = LoadWriter::new(
             is_healthy,
             context.metrics.load_permille.get(),

@@ -369,6 +369,36 @@ fn no_tiered_partition_comes_to_depend_on_a_node_without_the_clusters_store() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
+fn the_balancer_rebuilds_no_tiered_partition_on_a_node_without_the_store() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("balanced-bucket");
+    let store = |name: &str| format!("[store]\nurl = {:?}\n", directory.path().join(name));
+    let mut cluster =
+        Cluster::prepare("balanced-store", Options::five_nodes().kafka("balancer.window.ms", "2000"));
+    cluster.allow_in_log("object");
+    (1..=5).for_each(|node| cluster.set_extra_config(node, &store("bucket")));
+    cluster.start_all();
+    cluster.create_on_nodes("t", &[[1, 2, 3].as_slice(); 6], &[("remote.storage.enable", "true")]);
+    cluster.wait("the store has its identity object", FORMATION_TIMEOUT, |_| {
+        files_below(directory.path()).iter().any(|file| file.ends_with("identity"))
+    });
+    cluster.stop(5);
+    cluster.set_extra_config(5, &store("unmounted"));
+    cluster.restart(5);
+    wait_for_problem(&mut cluster, "identity object is not in the store");
+    cluster.kill(3);
+    cluster.wait("the balancer is on", FORMATION_TIMEOUT, |cluster| {
+        cluster.try_command("cluster balancer on --config balancer.dead.node.ms=2000").0 == Some(0)
+    });
+    cluster.wait("node 4 has taken the replicas", 2 * FORMATION_TIMEOUT, |cluster| {
+        let replicas = Vec::from_iter((0..6).flat_map(|partition| cluster.replicas("t", partition)));
+        assert!(!replicas.contains(&5), "{replicas:?}");
+        replicas.len() == 18 && !replicas.contains(&3)
+    });
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_whose_store_fails_serves_no_consumer_of_a_tiered_partition() {
     check_that_consumers_avoid_node_5(|link, _| fs::write(link, "no directory").unwrap());
     // Only reads fail.
