@@ -24,10 +24,12 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
+use super::members::internal_replication_factor;
 use super::recovery::{is_overruled, survivor_count};
 use super::{AdminResponse, Controller, EntryError, Plan, PlanContext, REQUEST_PARTITIONS_MAX};
 use crate::balancer::{self, PartitionKey};
 use crate::command::{Command, MetadataReplica, Replica};
+use crate::snapshot::Snapshot;
 use crate::state::{MetadataState, Partition};
 
 impl Controller {
@@ -68,9 +70,9 @@ impl Controller {
                             key.and_then(|key| Some(balancer_marks.remove(&key)?.command(key, false))),
                         );
                         let is_cancelled = partition.replicas.is_none();
-                        let marks = command
-                            .as_ref()
-                            .map(|assigned| drain_mark_commands(&state, assigned, is_cancelled));
+                        let marks = command.as_ref().map(|assigned| {
+                            drain_mark_commands(&state, context.snapshot, assigned, is_cancelled)
+                        });
                         for command in command.into_iter().chain(marks.into_iter().flatten()) {
                             let applied = state.apply(&command);
                             assert!(applied.is_ok(), "planned a conflicting replica assignment: {applied:?}");
@@ -342,10 +344,14 @@ fn drain_mark_command(
 
 /// Returns the commands that change drain marks because of a reassignment.
 ///
-/// If the reassignment lowers an internal topic's replication factor, each broker that loses its replica is
-/// marked as draining. Otherwise the controller would add the replica back once no reassignment is running. A
-/// broker that gains a replica is unmarked.
-fn drain_mark_commands(state: &MetadataState, command: &Command, is_cancelled: bool) -> Vec<Command> {
+/// A broker that gains a replica is unmarked. The controller adds replicas to an internal topic that has too few, so a broker that
+/// loses one is marked if only that lets the cluster shrink. In a larger cluster another would get the replica.
+fn drain_mark_commands(
+    state: &MetadataState,
+    snapshot: &Snapshot,
+    command: &Command,
+    is_cancelled: bool,
+) -> Vec<Command> {
     let Command::PlaceReplicas { id, partition, replicas } = command else { return Vec::new() };
     let Some(previous_target) = state.partition(id, *partition).map(Partition::target) else {
         return Vec::new();
@@ -355,11 +361,19 @@ fn drain_mark_commands(state: &MetadataState, command: &Command, is_cancelled: b
         some.iter().map(|replica| replica.node).filter(|node| !is_other(*node)).collect()
     };
     let gaining_nodes = node_difference(replicas, &previous_target).into_iter().map(|node| (node, false));
-    let losing_nodes = node_difference(&previous_target, replicas).into_iter().map(|node| (node, true));
-    let is_internal =
-        state.topic_by_id(id).is_some_and(|topic| topic.is_internal() || state.is_registry_topic(topic));
-    let losing_nodes =
-        losing_nodes.filter(|_| is_internal && replicas.len() < previous_target.len() && !is_cancelled);
+    let losing = node_difference(&previous_target, replicas);
+    let unmarked = || state.brokers().keys().filter(|node| !state.draining().contains(node));
+    let staying_count =
+        unmarked().filter(|node| !losing.contains(node) && !snapshot.fenced.contains(node)).count();
+    let losing_count = unmarked().filter(|node| losing.contains(node)).count();
+    let is_shrink = state.topic_by_id(id).is_some_and(|topic| {
+        let would_grow = |count| internal_replication_factor(snapshot, &topic.name, count) > replicas.len();
+        (topic.is_internal() || state.is_registry_topic(topic))
+            && would_grow(staying_count + losing_count)
+            && !would_grow(staying_count)
+    });
+    let is_marked = is_shrink && replicas.len() < previous_target.len() && !is_cancelled;
+    let losing_nodes = losing.into_iter().filter(|_| is_marked).map(|node| (node, true));
     let has_changed = |(node, draining): &(NodeId, bool)| {
         state.brokers().contains_key(node) && state.draining().contains(node) != *draining
     };

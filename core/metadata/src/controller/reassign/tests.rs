@@ -361,3 +361,19 @@ fn only_an_operator_gives_a_draining_node_a_replica() {
     assert_eq!(alter(&mut fixture, &by_operator), (0, None));
     assert!(fixture.state.draining().is_empty());
 }
+
+#[test]
+fn fewer_replicas_of_an_internal_topic_mark_only_a_node_that_the_cluster_shrinks_by() {
+    for (broker_count, expected) in [(3, vec![NodeId(3)]), (5, Vec::new())] {
+        let mut fixture =
+            ControllerFixture::with_brokers(broker_count, &[("offsets.topic.replication.factor", "3")]);
+        let assignments: [(i32, &[i32]); 3] = [(0, &[1, 2, 3]), (1, &[2, 3, 1]), (2, &[3, 1, 2])];
+        let created = fixture.create_topics(vec![topic_with_assignments("__consumer_offsets", &assignments)]);
+        assert_eq!(created.topics[0].error_code, 0);
+        for (index, nodes) in assignments {
+            let request = reassignment_request("__consumer_offsets", index, Some(&nodes[..2]));
+            assert_eq!(alter(&mut fixture, &request), (0, None));
+        }
+        assert_eq!(Vec::from_iter(fixture.state.draining().iter().copied()), expected);
+    }
+}
