@@ -2,7 +2,7 @@
 //!
 //! A node that is down, runs an older version or denies the request is left out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
 use chronik_net_client::access::ConnectionSettings;
@@ -27,6 +27,8 @@ pub(super) struct ShardLayout {
     /// Size of each replica by Raft group and node.
     pub(super) sizes: BTreeMap<(u64, i32), u64>,
     pub(super) disks: BTreeMap<i32, Disk>,
+    /// The nodes that report a full disk. A plan's view has them as down.
+    pub(super) full_nodes: BTreeSet<i32>,
 }
 
 /// A command may use the free space divided by this, however full a disk is. Other files may fill most of a large one.

@@ -252,7 +252,8 @@ fn check_health(view: View, access: &ConnectionSettings) -> Outcome {
     let (view, responses) = status::query_until_converged(view, access);
     let conditions = status::conditions::read(&view, &responses, access);
     let certificate_warnings = status::certificates::expiry_warnings(&view, &responses, access);
-    let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, access));
+    let configs = status::policy::read(&status::only_responding(&view, &responses), access);
+    let mut warnings = status::policy::warnings(&view, &configs);
     let responding = responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| *node);
     let stores = StoreView::read_from(&mut Brokers::new(access.clone()), Some(&[]), |node| {
         responding.clone().any(|responding_node| responding_node == node)

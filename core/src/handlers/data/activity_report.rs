@@ -14,6 +14,14 @@ use crate::security::access::Access;
 use crate::shard::message::{Reply, Request};
 use crate::shard::report::BUSIEST_MAX;
 
+/// A report with its sender, by which `cluster health` finds an advertised address that leads to another node.
+#[derive(serde::Serialize)]
+struct Signed {
+    node: i32,
+    #[serde(flatten)]
+    report: NodeActivity,
+}
+
 /// Adds the field to a response.
 pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mut DescribeLogDirsResponse) {
     let is_visible = |topic: &str| access.sees(Operation::Describe, ResourceType::Topic, topic);
@@ -70,7 +78,6 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
     }
     report.connections = context.of_all.iter().map(|shard| shard.connections.get()).sum();
     report.samples = context.history.samples();
-    response
-        .unknown_tagged_fields
-        .extend(serde_json::to_vec(&report).map(|json| (tags::ACTIVITY, json.into())));
+    let json = serde_json::to_vec(&Signed { node: snapshot.node.0, report });
+    response.unknown_tagged_fields.extend(json.map(|json| (tags::ACTIVITY, json.into())));
 }

@@ -175,3 +175,19 @@ fn a_removal_chooses_no_majority_of_voters_that_have_just_lost_their_power() {
     others[..2].iter().for_each(|node| cluster.resume(*node));
     cluster.allow_in_log("was removed from the cluster");
 }
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn an_internal_topic_keeps_its_configured_replication_factor() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("internal-factor", super::life_cycle::options(5, &[]));
+    cluster.create_on_nodes("t", &[&[1, 2, 3]], &[]);
+    cluster.run_command("consume t --group g --from beginning --until-end");
+    let (code, output) = cluster.try_command("topic alter __consumer_offsets --replicas 2");
+    assert!(code == Some(1) && output.contains("lower offsets.topic.replication.factor"), "{output}");
+    for count in [4, 3] {
+        cluster.run_command(&format!("topic alter __consumer_offsets --replicas {count}"));
+    }
+    let status = cluster.run_command("cluster status");
+    assert!(!status.contains("drain"), "{status}");
+}

@@ -118,3 +118,26 @@ fn a_restarted_node_is_unready_while_a_voter_that_a_move_has_added_is_behind() {
     });
     assert!(cluster.view(4).unwrap().topics["t"][&0].isr.contains(&4), "{}", cluster.describe());
 }
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn health_names_an_advertised_address_that_leads_to_another_node() {
+    let _machine = lock::machine_shared();
+    let mut cluster = start("crossed-addresses");
+    cluster.wait_healthy(FORMATION_TIMEOUT);
+    let listeners = [4, 5].map(|_| format!("127.0.0.1:{}", chronik_tests::process::free_port()));
+    for (node, bind, advertise) in [(4, &listeners[0], &listeners[1]), (5, &listeners[1], &listeners[0])] {
+        cluster.stop(node);
+        cluster.set_extra_config(
+            node,
+            &format!("[listeners.OUTSIDE]\nbind = {bind:?}\nadvertise = {advertise:?}\n"),
+        );
+        cluster.restart(node);
+    }
+    cluster.wait("health names both addresses", FORMATION_TIMEOUT, |_| {
+        let arguments = ["cluster", "health", "--bootstrap", &listeners[0]];
+        let output = Command::new(server_binary()).args(arguments).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        !output.status.success() && [4, 5].iter().all(|node| text.contains(&format!("leads to node {node}")))
+    });
+}

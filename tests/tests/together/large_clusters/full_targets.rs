@@ -47,6 +47,22 @@ fn a_shrink_waits_while_writes_would_need_a_full_disk() {
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
+fn a_rebalance_moves_replicas_off_a_full_disk() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("full-source", super::life_cycle::options(5, &[]));
+    cluster.create_on_nodes("t", &[[1, 2, 3].as_slice(); 10], &[]);
+    (0..10).for_each(|partition| cluster.fill("t", partition, 10, 100));
+    cluster.stop(3);
+    restart_with_full_disk(&mut cluster, 3);
+    cluster.run_command("cluster rebalance");
+    let replicas = Vec::from_iter((0..10).flat_map(|partition| cluster.replicas("t", partition)));
+    let count_on = |node| replicas.iter().filter(|host| **host == node).count();
+    assert!((1..=5).all(|node| count_on(node) == 6), "{replicas:?}");
+    assert_eq!(cluster.readable("t"), 100);
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_node_with_a_full_disk_gets_no_replica_until_it_has_space() {
     let _machine = lock::machine_shared();
     let mut cluster = start("full-target");

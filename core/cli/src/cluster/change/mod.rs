@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::time::Duration;
 
+use chronik_core_health::Kind;
 use chronik_net_client::access::ConnectionSettings;
 use chronik_net_client::client::{Client, Deadline};
 use chronik_net_client::error::error_text;
@@ -30,6 +31,7 @@ use super::layout::ShardLayout;
 use super::mover::Mover;
 use super::plan::{self, Move};
 use super::status::conditions::unfit_nodes;
+use super::status::policy;
 use super::view::{DESCRIBE_DENIED_MESSAGE, Partition, View};
 use super::{Failure, Outcome, print_warning};
 
@@ -91,9 +93,11 @@ impl ClusterAdmin {
         }
         let mut responding = view.clone();
         layout.silent_nodes(view).for_each(|id| _ = responding.nodes.remove(&id));
-        let (mut unfit, mut view) = (unfit_nodes(&responding, draining, &access), view.clone());
-        for (id, _) in &unfit {
-            view.nodes.entry(*id).and_modify(|node| node.is_up = false);
+        let (mut unfit, mut view) = (Vec::new(), view.clone());
+        for (id, fault) in unfit_nodes(&responding, draining, &access) {
+            view.nodes.entry(id).and_modify(|node| node.is_up = false);
+            layout.full_nodes.extend((fault.kind == Kind::DiskFull).then_some(id));
+            unfit.push((id, fault.reason));
         }
         unfit.extend(
             layout
@@ -120,6 +124,7 @@ impl ClusterAdmin {
                  drained: add nodes first (cluster add)"
             )));
         }
+        self.check_factor_would_last(&view, topic, replicas)?;
         let (mut view, mut changed) = (view, 0);
         // A recovery that was running may have added replicas since the first plan.
         for _ in 0..2 {
@@ -136,6 +141,30 @@ impl ClusterAdmin {
                 "{count} partition(s) do not have {replicas} replicas, because too few nodes are up and have disk \
                  space: add space or nodes, and run the command again"
             ))),
+        }
+    }
+
+    /// Fails if the active controller would give an internal topic more replicas again.
+    fn check_factor_would_last(&self, view: &View, topic: &str, replicas: usize) -> Result<(), Failure> {
+        if !view
+            .partitions
+            .iter()
+            .any(|one| one.is_internal && one.topic == topic && one.target().len() > replicas)
+        {
+            return Ok(());
+        }
+        let name = match topic {
+            "__transaction_state" => "transaction.state.log.replication.factor",
+            "__share_group_state" => "share.coordinator.state.topic.replication.factor",
+            _ => "offsets.topic.replication.factor",
+        };
+        let values = policy::read(view, &self.query_access()).remove(name).unwrap_or_default();
+        let configured = values.keys().filter_map(|value| value.parse().ok()).max();
+        match configured.unwrap_or(INTERNAL_REPLICATION_FACTOR).min(plan::serving_nodes(view).len()) {
+            factor if factor > replicas => Err(Failure::Refused(format!(
+                "the cluster would give the internal topic {topic} {factor} replicas again: lower {name} on all nodes first"
+            ))),
+            _ => Ok(()),
         }
     }
 

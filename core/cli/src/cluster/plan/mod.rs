@@ -122,7 +122,9 @@ pub fn rebalance(view: &View) -> Vec<Move> {
 /// Like [`rebalance`], but in proportion to the nodes' shards, over which it also balances, and within their disks.
 #[must_use]
 pub(super) fn rebalance_shards(view: &View, layout: &ShardLayout) -> Vec<Move> {
-    let mut model = Model::new(view, layout, &serving_nodes(view));
+    // A full node gives up its surplus like any other.
+    let full = layout.full_nodes.iter().filter(|id| view.nodes.get(id).is_some_and(|node| !node.is_draining));
+    let mut model = Model::new(view, layout, &serving_nodes(view).into_iter().chain(full.copied()).collect());
     // A partition without a leader could not complete its move.
     for partition in model.cluster.partitions.iter_mut().filter(|one| one.mobility == Mobility::Urgent) {
         partition.mobility = Mobility::Pinned;

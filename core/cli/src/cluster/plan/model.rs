@@ -40,7 +40,12 @@ impl<'a> Model<'a> {
             (node.shards, node.capacity_bytes) = (layout.shard_count(*id).max(1).into(), f64::MAX);
             if let Some(disk) = layout.disks.get(id) {
                 (node.capacity_bytes, node.used_bytes, node.allowance_bytes) =
-                    (disk.capacity_bytes as f64, disk.used_bytes as f64, disk.allowance_bytes as f64);
+                    match layout.full_nodes.contains(id) {
+                        true => (1.0, 1.0, 0.0),
+                        false => {
+                            (disk.capacity_bytes as f64, disk.used_bytes as f64, disk.allowance_bytes as f64)
+                        }
+                    };
             }
             model.cluster.nodes.push(node);
         }

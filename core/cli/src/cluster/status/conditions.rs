@@ -25,6 +25,7 @@ const IMPAIRMENTS: [(Kind, &str); 4] = [
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Report {
+    node: Option<i32>,
     conditions: Conditions,
 }
 
@@ -36,23 +37,42 @@ pub(in crate::cluster) fn read(
     responses: &Responses,
     access: &ConnectionSettings,
 ) -> NodeConditions {
-    let responding =
-        view.nodes.iter().filter(|(id, _)| !view.is_denied && responses.get(id).is_some_and(Result::is_ok));
-    responding.map(|(id, node)| (*id, query(&node.address, access))).collect()
+    if view.is_denied {
+        return Vec::new();
+    }
+    let check_sender = |id: i32, report: Report| match report.node.filter(|sender| *sender != id) {
+        None => Ok(report.conditions),
+        Some(sender) => Err(format!(
+            "its advertised address {} leads to node {sender}, so clients cannot reach it; correct that address or its forwarding",
+            view.nodes[&id].address
+        )),
+    };
+    let reports = super::query_in_parallel(&super::only_responding(view, responses), None, |node| {
+        query(&node.address, access)
+    });
+    reports.into_iter().map(|(id, report)| (id, report.and_then(|report| check_sender(id, report)))).collect()
 }
 
 /// Returns whether a node reports partitions that are offline. An election or a move is not reported.
 pub(super) fn reports_offline_partitions(address: &str, access: &ConnectionSettings) -> bool {
     let is_offline = |one: &Condition| one.is(Kind::PartitionsOffline) || one.is(Kind::ReplicaCorrupt);
-    query(address, access).is_ok_and(|found| found.iter().any(is_offline))
+    query(address, access).is_ok_and(|report| report.conditions.iter().any(is_offline))
 }
 
-/// Returns the nodes other than `skipped` that should get no replica, each with the reason.
+/// Why a node should get no replica or no leadership.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cluster) struct Unfitness {
+    pub(in crate::cluster) kind: Kind,
+    /// A phrase that follows "node N".
+    pub(in crate::cluster) reason: &'static str,
+}
+
+/// Returns the nodes other than `skipped` that should get no replica.
 pub(in crate::cluster) fn unfit_nodes(
     view: &View,
     skipped: Option<i32>,
     access: &ConnectionSettings,
-) -> Vec<(i32, &'static str)> {
+) -> Vec<(i32, Unfitness)> {
     nodes_with_faults(view, skipped, access, &IMPAIRMENTS[..1])
 }
 
@@ -62,6 +82,9 @@ pub(in crate::cluster) fn unfit_leaders(
     access: &ConnectionSettings,
 ) -> Vec<(i32, &'static str)> {
     nodes_with_faults(view, None, access, &IMPAIRMENTS)
+        .into_iter()
+        .map(|(id, fault)| (id, fault.reason))
+        .collect()
 }
 
 /// Returns the nodes that have one of these faults or lack the object store.
@@ -70,18 +93,21 @@ fn nodes_with_faults(
     skipped: Option<i32>,
     access: &ConnectionSettings,
     faults: &[(Kind, &'static str)],
-) -> Vec<(i32, &'static str)> {
-    let reports =
-        super::query_in_parallel(view, skipped, |node| query(&node.address, access).unwrap_or_default());
+) -> Vec<(i32, Unfitness)> {
+    let reports = super::query_in_parallel(view, skipped, |node| {
+        query(&node.address, access).unwrap_or_default().conditions
+    });
     // If no node finds the store, there is no better choice.
     let is_store_found = reports.values().any(|found| !found.iter().any(lacks_store));
     let reason = |id: i32, found: &Conditions| {
         let has = |kind: Kind| found.iter().any(|one| one.is(kind) && one.node == id);
-        if let Some((_, reason)) = faults.iter().find(|(kind, _)| has(*kind)) {
-            return Some(*reason);
+        if let Some(&(kind, reason)) = faults.iter().find(|(kind, _)| has(*kind)) {
+            return Some(Unfitness { kind, reason });
         }
-        (is_store_found && found.iter().any(lacks_store))
-            .then_some("does not find the cluster's object store")
+        (is_store_found && found.iter().any(lacks_store)).then_some(Unfitness {
+            kind: Kind::StoreMissing,
+            reason: "does not find the cluster's object store",
+        })
     };
     reports.iter().filter_map(|(id, found)| Some((*id, reason(*id, found)?))).collect()
 }
@@ -93,7 +119,7 @@ fn lacks_store(condition: &Condition) -> bool {
         || condition.is(Kind::StoreProblem) && causes.iter().any(|cause| condition.cause.contains(cause))
 }
 
-fn query(address: &str, access: &ConnectionSettings) -> Result<Conditions, String> {
+fn query(address: &str, access: &ConnectionSettings) -> Result<Report, String> {
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
         .with_unknown_tagged_field(tags::ACTIVITY, bytes::Bytes::new());
@@ -102,9 +128,9 @@ fn query(address: &str, access: &ConnectionSettings) -> Result<Conditions, Strin
             .map_err(|error| error.to_string())?;
     let Some(json) = response.and_then(|mut response| response.unknown_tagged_fields.remove(&tags::ACTIVITY))
     else {
-        return Ok(Conditions::default());
+        return Ok(Report::default());
     };
-    serde_json::from_slice(&json).map(|report: Report| report.conditions).map_err(|error| error.to_string())
+    serde_json::from_slice(&json).map_err(|error| error.to_string())
 }
 
 /// Returns whether a majority of the nodes has reported its conditions, without `no_controller`.

@@ -159,6 +159,13 @@ fn query_each_node(view: &View, access: &ConnectionSettings) -> Responses {
     query_in_parallel(view, None, query)
 }
 
+/// Returns the view for further queries, in which only the nodes that have responded are up. Each of the others would cost a timeout.
+pub(super) fn only_responding(view: &View, responses: &Responses) -> View {
+    let mut view = view.clone();
+    view.nodes.iter_mut().for_each(|(id, node)| node.is_up = responses.get(id).is_some_and(Result::is_ok));
+    view
+}
+
 /// Queries the nodes that are up, other than `skipped`. One after another, a silent node would use up the command's time, and
 /// those after it would seem silent too.
 pub(super) fn query_in_parallel<T: Send>(

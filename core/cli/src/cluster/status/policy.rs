@@ -21,7 +21,7 @@ const BROKER_RESOURCE: i8 = 4;
 /// Settings that should be the same on all nodes, because otherwise the behaviour depends on which node is
 /// the active controller or a partition's leader. The broker defaults of topic configs are also compared, but
 /// are not listed here.
-const CLUSTER_WIDE_CONFIGS: [&str; 10] = [
+const CLUSTER_WIDE_CONFIGS: [&str; 11] = [
     "auto.create.topics.enable",
     "auto.leader.rebalance.enable",
     "default.replication.factor",
@@ -30,6 +30,7 @@ const CLUSTER_WIDE_CONFIGS: [&str; 10] = [
     "offsets.retention.minutes",
     "offsets.topic.num.partitions",
     "offsets.topic.replication.factor",
+    "share.coordinator.state.topic.replication.factor",
     "transaction.state.log.min.isr",
     "transaction.state.log.replication.factor",
 ];
