@@ -20,6 +20,7 @@ use chronik_net_client::client::Deadline;
 use chronik_text::file::{self, Latin1};
 use chronik_text::path::expand_home;
 use chronik_text::terminal::printable_lines;
+use chronik_wal::identity::identity_path;
 use chronik_wal::records::Detail;
 use tracing_subscriber::EnvFilter;
 
@@ -159,7 +160,36 @@ fn configuration(args: &StartArgs) -> Result<ServerConfig, String> {
     let lines = |errors: Vec<_>| {
         errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\nchronik-server: ")
     };
-    server::resolve_all(file, &variables, args).map_err(lines)
+    let config = server::resolve_all(file, &variables, args).map_err(lines)?;
+    check_image_hides_no_data_dir(&config, file, variables, args)?;
+    Ok(config)
+}
+
+/// The image sets its data directory in a variable, which overrides the node file. A new node would ignore the volume that the file
+/// names, and lose its records with the container.
+fn check_image_hides_no_data_dir(
+    config: &ServerConfig,
+    file: Option<(&str, &str)>,
+    mut variables: BTreeMap<String, String>,
+    args: &StartArgs,
+) -> Result<(), String> {
+    const VARIABLE: &str = "CHRONIK_DATA_DIR";
+    const IMAGE_DATA_DIR: &str = "/var/lib/chronik/data";
+    if variables.remove(VARIABLE).as_deref() != Some(IMAGE_DATA_DIR)
+        || identity_path(&config.data_dir).exists()
+    {
+        return Ok(());
+    }
+    let of_file = server::resolve(file, &variables, args).ok().map(|one| one.data_dir);
+    let default = server::resolve(None, &BTreeMap::new(), &StartArgs::default()).ok().map(|one| one.data_dir);
+    match of_file.filter(|own| *own != config.data_dir && Some(own) != default.as_ref()) {
+        None => Ok(()),
+        Some(own) => Err(format!(
+            "the node file sets data_dir to {}, but {VARIABLE}={IMAGE_DATA_DIR}, the default of the container image, overrides \
+             that: set the variable to the same directory, or remove data_dir from the file",
+            own.display()
+        )),
+    }
 }
 
 /// Returns the environment variables. A value that is not UTF-8 is ignored, unless the name starts with

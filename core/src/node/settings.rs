@@ -13,7 +13,7 @@ use chronik_net::rt::executor::{Runtime, usable_cpu_count};
 use chronik_net::rt::preflight::{self, PreflightError};
 use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::OsDisk;
-use chronik_wal::identity::{IdentityError, reject_kafka_directory};
+use chronik_wal::identity::{IdentityError, identity_path, reject_kafka_directory};
 use chronik_wal::shard_wal::PARTITIONS;
 use chronik_wal_remote::Store;
 use rustix::fs::Access;
@@ -52,6 +52,7 @@ impl OpenedSettings {
         let sources = Sources::read(&config.mirrors).map_err(StartError::Mirror)?;
         directories(config).try_for_each(|path| reject_kafka_directory(&OsDisk, path))?;
         check_wal_dir_is_apart(config)?;
+        check_contains_no_other_node(&config.data_dir)?;
         check_ports_differ(&listeners(config)?)?;
         let initial_users = read_initial_users(&config.security)?;
         Ok(Self { runtime, reloaders, security, store, sources, initial_users })
@@ -129,6 +130,17 @@ fn check_wal_dir_is_apart(config: &ServerConfig) -> Result<(), IdentityError> {
         )),
         None => Ok(()),
     }
+}
+
+/// A node moves away or deletes what it does not know in its own subdirectories.
+fn check_contains_no_other_node(data_dir: &Path) -> Result<(), IdentityError> {
+    let subdirectories = ["wal", PARTITIONS].map(|name| data_dir.join(name));
+    let Some(inner) = subdirectories.iter().find(|path| identity_path(path).exists()) else { return Ok(()) };
+    let reason = format!(
+        "{} is the data directory of a node itself: set data_dir to it, or move it elsewhere",
+        inner.display()
+    );
+    Err(IdentityError::Io { what: "use", path: data_dir.to_owned(), source: io::Error::other(reason) })
 }
 
 fn directories(config: &ServerConfig) -> impl Iterator<Item = &Path> {

@@ -418,6 +418,30 @@ fn a_check_of_the_settings_finds_what_a_start_would_and_changes_nothing() {
         assert!(code == Some(1) && output.contains(expected), "{flags}: {output}");
     }
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
+
+    for inner in ["one/data", "two/wal"] {
+        std::fs::create_dir_all(directory.path().join(inner)).unwrap();
+        std::fs::write(directory.path().join(inner).join("meta.properties"), "").unwrap();
+        let (code, output) = check(&format!("--data-dir {}", &inner[..3]));
+        assert!(code == Some(1) && output.contains("is the data directory of a node itself"), "{output}");
+    }
+}
+
+#[test]
+fn the_variable_of_the_image_does_not_silently_replace_the_data_dir_of_a_node_file() {
+    let directory = chronik_tests::paths::scratch("image-variable");
+    for (node_file, variable, is_refused) in [
+        ("data_dir = \"volume\"", "/var/lib/chronik/data", true),
+        ("data_dir = \"volume\"", "other", false),
+        ("node_id = 1", "/var/lib/chronik/data", false),
+    ] {
+        std::fs::write(directory.path().join("node.toml"), node_file).unwrap();
+        let mut command = Command::new(server_binary());
+        command.args(["start", "--check", "--config", "node.toml"]).env("CHRONIK_DATA_DIR", variable);
+        let output = command.current_dir(directory.path()).output().unwrap();
+        let is_named = String::from_utf8_lossy(&output.stderr).contains("the default of the container image");
+        assert_eq!(is_named, is_refused, "{node_file}, {variable}: {output:?}");
+    }
 }
 
 #[test]
