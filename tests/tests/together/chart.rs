@@ -102,6 +102,7 @@ fn invalid_values_are_reported() {
         ("--set config.a=1,nodeFile=[kafka]", "move the table's entries to config"),
         ("--set rackFromZone=true,nodeFile=rack=1", "remove one of them"),
         ("--set-json 'podLabels={\"app.kubernetes.io/name\":\"x\"}'", "selects its pods"),
+        ("--set-json 'commonLabels={\"app.kubernetes.io/instance\":\"x\"}'", "commonLabels sets"),
         ("--set security.enabled=true", "needs security.tlsSecret"),
         ("--set security.tlsSecret=tls", "set security.enabled=true"),
         (&external_flags(&[9094; 3]), "external.allowInsecure=true"),

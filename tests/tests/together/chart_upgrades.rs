@@ -1,6 +1,8 @@
 //! Tests that no Helm command stops a cluster, against a real control plane. No pod runs: the test sets their readiness,
 //! and skips the check of new settings.
 
+use std::collections::BTreeSet;
+
 use chronik_tests::kubernetes::{Kubernetes, items, text};
 use chronik_tests::lock;
 use serde_json::{Value, json};
@@ -93,6 +95,7 @@ fn no_helm_command_stops_a_cluster() {
         );
         check_failed_growth_keeps_what_its_pods_need(&release);
         check_failed_upgrade_deletes_nothing(&release);
+        check_failed_enlargement_keeps_the_pods(&release);
         check_upgrades_without_the_stateful_set(&release);
         for flags in ["--set nameOverride=bus", "--set fullnameOverride=bus"] {
             kubernetes.assert_fails(&release.upgrade(flags), "with an empty one");
@@ -102,6 +105,11 @@ fn no_helm_command_stops_a_cluster() {
         kubernetes.assert_fails(&install, "would delete the pod of node 4");
         kubernetes
             .assert_fails(&format!("{install} --set replicas=5 {SECURED}"), "security.enabled cannot change");
+    }
+    for (namespace, flags, first_port) in
+        [("outside-client", "--server-side=false", 30_100), ("outside-server", "--server-side=true", 30_200)]
+    {
+        check_external_addresses_stay_open(&kubernetes, namespace, flags, first_port);
     }
     let renamed = Release::install(&kubernetes, "renamed", "--set nameOverride=bus");
     kubernetes.assert_fails(&renamed.upgrade("--set fullnameOverride=chronik-bus"), "select other pods");
@@ -154,7 +162,11 @@ fn check_rollback_deletes_no_node(release: &Release) {
     kubernetes.run(&release.rollback(8));
     assert_eq!(release.spec(), spec);
 
-    kubernetes.run(&release.upgrade("--set replicas=3,'removedNodes={4,5}'"));
+    let shrink = release.upgrade("--set replicas=3,'removedNodes={4,5}'");
+    release.set_ready(4, true);
+    kubernetes.assert_fails(&shrink, "lists node 4, but its pod is ready");
+    release.set_ready(4, false);
+    kubernetes.run(&shrink);
     kubernetes.run(&release.rollback(7));
     assert_eq!(release.spec()["replicas"], 3);
 }
@@ -179,6 +191,64 @@ fn check_failed_upgrade_deletes_nothing(release: &Release) {
     let before = release.objects("configmaps");
     release.kubernetes.assert_fails(&release.upgrade("--set commonLabels.branch=feature/x"), "feature/x");
     assert_eq!(release.objects("configmaps"), before);
+}
+
+fn check_failed_enlargement_keeps_the_pods(release: &Release) {
+    let (kubernetes, namespace) = (release.kubernetes, release.namespace);
+    // A rollout would replace only the last pod, because none is ready.
+    let uids =
+        || Vec::from_iter(release.objects("pods")[..4].iter().map(|pod| pod["metadata"]["uid"].clone()));
+    let (before, enlargement) = (uids(), release.upgrade("--set storage.size=200Gi"));
+    kubernetes.assert_fails(&enlargement, "cannot change storage");
+    kubernetes.run(&format!("kubectl -n {namespace} delete statefulset chronik --cascade=orphan"));
+    kubernetes
+        .assert_fails(&format!("{enlargement} --wait --timeout 2s --cleanup-on-fail"), "UPGRADE FAILED");
+    assert_eq!(
+        release.spec()["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"],
+        "200Gi"
+    );
+    kubernetes.run(&enlargement);
+    assert_eq!(uids(), before);
+}
+
+fn check_external_addresses_stay_open(
+    kubernetes: &Kubernetes,
+    namespace: &str,
+    flags: &str,
+    first_port: u64,
+) {
+    let nodes = |offsets: &[u64]| {
+        let nodes = Vec::from_iter(
+            offsets.iter().map(|offset| json!({ "host": "host", "port": first_port + offset })),
+        );
+        format!("--set replicas={} --set-json 'external.nodes={}'", nodes.len(), json!(nodes))
+    };
+    let external = "--set external.enabled=true,external.type=NodePort,external.allowInsecure=true";
+    let release =
+        Release::install(kubernetes, namespace, &format!("{flags} {external} {}", nodes(&[1, 2, 3])));
+    let open_offsets = || {
+        let services = release.objects("services");
+        let ports = services.iter().flat_map(|service| items(&service["spec"]["ports"]));
+        BTreeSet::from_iter(ports.filter_map(|port| Some(port["nodePort"].as_u64()? - first_port)))
+    };
+    let growth = release.upgrade(&nodes(&[1, 2, 3, 4, 5]));
+    kubernetes.assert_fails(&format!("{growth} --wait --timeout 2s --cleanup-on-fail"), "UPGRADE FAILED");
+    release.wait_for_pods(5);
+    assert_eq!(open_offsets(), [1, 2, 3, 4, 5].into());
+    for line in [growth, release.rollback(2)] {
+        kubernetes.run(&line);
+        assert_eq!(open_offsets(), [1, 2, 3, 4, 5].into(), "{line}");
+    }
+
+    let new_ports = release.upgrade(&nodes(&[11, 2, 3, 14, 5]));
+    kubernetes.run(&new_ports);
+    assert_eq!(open_offsets(), [1, 11, 2, 3, 4, 14, 5].into());
+    kubernetes.run(&format!("kubectl -n {namespace} delete pod chronik-1"));
+    release.wait_for_pods(5);
+    kubernetes.run(&release.upgrade(&format!("{} --set 'removedNodes={{5}}'", nodes(&[11, 2, 3, 14]))));
+    assert_eq!(open_offsets(), [11, 2, 3, 4, 14].into());
+    kubernetes.run(&format!("helm uninstall chronik -n {namespace}"));
+    assert_eq!(release.objects("services"), Vec::<Value>::new());
 }
 
 /// The StatefulSet is deleted to enlarge the volumes. Ends without it.

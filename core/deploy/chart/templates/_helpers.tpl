@@ -85,3 +85,21 @@ CONSOLE_READ_ONLY: true
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/* Prints "true" for a pod that is ready and not being deleted. */}}
+{{- define "chronik.isReady" -}}
+{{- range dig "status" "conditions" list . }}
+{{- if and (eq .type "Ready") (eq .status "True") (not (dig "metadata" "deletionTimestamp" "" $)) }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The values of the volume claim template, which Kubernetes lets no upgrade change. */}}
+{{- define "chronik.storage" -}}
+size={{ .Values.storage.size }},className={{ .Values.storage.className }}
+{{- end }}
+
+{{/* Helm lets a release manage an object that it has not created if the object has these annotations. */}}
+{{- define "chronik.owner" -}}
+meta.helm.sh/release-name: {{ .Release.Name | quote }}
+meta.helm.sh/release-namespace: {{ .Release.Namespace | quote }}
+{{- end }}

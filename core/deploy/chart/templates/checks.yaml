@@ -27,8 +27,10 @@
 {{- end }}
 
 {{- range $key := list "app.kubernetes.io/name" "app.kubernetes.io/instance" }}
-{{- if hasKey ($.Values.podLabels | default dict) $key }}
-{{- fail (printf "podLabels sets %s, by which the StatefulSet selects its pods: remove it" $key) }}
+{{- range $value := list "podLabels" "commonLabels" }}
+{{- if hasKey (get $.Values $value | default dict) $key }}
+{{- fail (printf "%s sets %s, by which the StatefulSet selects its pods: remove it" $value $key) }}
+{{- end }}
 {{- end }}
 {{- end }}
 

@@ -34,36 +34,6 @@ spec:
     {{- if (.Values.registry).enabled }}
     - {name: registry, port: 8081, targetPort: registry}
     {{- end }}
-{{- if .Values.external.enabled }}
-{{- range $index, $node := .Values.external.nodes }}
----
-# The external address of one node. A node can lead partitions before it is ready.
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ $name }}-{{ add1 $index }}-external
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "chronik.labels" $ | nindent 4 }}
-  {{- with $node.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-spec:
-  type: {{ $.Values.external.type }}
-  publishNotReadyAddresses: true
-  selector:
-    {{- include "chronik.selector" $ | nindent 4 }}
-    statefulset.kubernetes.io/pod-name: {{ $name }}-{{ add1 $index }}
-  ports:
-    - name: external
-      port: {{ int $node.port }}
-      targetPort: external
-      {{- if eq $.Values.external.type "NodePort" }}
-      nodePort: {{ int $node.port }}
-      {{- end }}
-{{- end }}
-{{- end }}
 {{- if .Values.console.service }}
 ---
 # A console session belongs to one node, so a browser must keep reaching the same pod.

@@ -1,3 +1,4 @@
+{{- define "chronik.statefulSet" }}
 {{- $name := include "chronik.name" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -8,6 +9,7 @@ metadata:
     {{- include "chronik.labels" . | nindent 4 }}
   annotations:
     chronik/secured: {{ .Values.security.enabled | quote }}
+    chronik/storage: {{ include "chronik.storage" . | quote }}
     chronik/pod-checksum: {{ include "chronik.podChecksum" . | quote }}
     chronik/settings-checksum: {{ include "chronik.settingsChecksum" . | quote }}
 spec:
@@ -42,3 +44,18 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
+{{- end -}}
+
+{{ include "chronik.statefulSet" . }}
+
+{{- /*
+The StatefulSet is deleted without its pods to enlarge the volumes. `--cleanup-on-fail` deletes whatever a failed upgrade has created,
+and would take the pods along, so a hook creates it first.
+*/}}
+{{- $name := include "chronik.name" . }}
+{{- if and .Release.IsUpgrade (lookup "v1" "Service" .Release.Namespace $name) (not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
+{{- $set := include "chronik.statefulSet" . | fromYaml }}
+{{- $_ := merge $set.metadata.annotations (dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-weight" "4") (include "chronik.owner" . | fromYaml) }}
+---
+{{ toYaml $set }}
+{{- end }}

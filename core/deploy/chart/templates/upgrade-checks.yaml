@@ -22,6 +22,17 @@
 {{- if not (has $id $removed) }}
 {{- fail (printf "replicas=%d would delete the pod of node %d, which may still hold replicas: keep the number of replicas, or run `chronik-server cluster drain %d` and `chronik-server cluster remove %d`, then add %d to removedNodes" $replicas $id $id $id $id) }}
 {{- end }}
+{{- /* A removed node never becomes ready. The list may be left over from before a rollback. */}}
+{{- if include "chronik.isReady" (lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $id)) }}
+{{- fail (printf "removedNodes lists node %d, but its pod is ready, so it is a member of the cluster: run `chronik-server cluster drain %d` and `chronik-server cluster remove %d`, and wait until the pod is no longer ready" $id $id $id) }}
+{{- end }}
+{{- end }}
+
+{{- /* Kubernetes would refuse this only after Helm has changed the other objects. */}}
+{{- with dig "metadata" "annotations" "chronik/storage" "" $set }}
+{{- if ne . (include "chronik.storage" $) }}
+{{- fail (printf "an upgrade cannot change storage (%s) while the StatefulSet exists: restore the values, or follow \"enlarge the volumes\" in the manual" .) }}
+{{- end }}
 {{- end }}
 
 {{- with lookup "v1" "Service" .Release.Namespace $name }}
@@ -46,12 +57,7 @@
 {{- if and (not $.Values.holdRollout) (or $isChanged (eq (dig "spec" "updateStrategy" "type" "" $set) "OnDelete")) }}
 {{- $down := "" }}
 {{- range $id := untilStep 1 (min $replicas $nodeCount | add1 | int) 1 }}
-{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $id) }}
-{{- $isReady := false }}
-{{- range dig "status" "conditions" list $pod }}
-{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
-{{- end }}
-{{- if or (not $isReady) (dig "metadata" "deletionTimestamp" "" $pod) }}
+{{- if not (include "chronik.isReady" (lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $id))) }}
 {{- $down = printf "%s-%d" $name $id }}
 {{- else if $down }}
 {{- fail (printf "the pod %s is not ready, and this upgrade would also stop %s-%d, which can cost partitions their majority: wait until it is ready. If it needs the new values for that, upgrade with holdRollout=true, delete that pod, and upgrade with holdRollout=false once it is ready" $down $name $id) }}
