@@ -9,9 +9,9 @@ removedNodes: []
 # Replace `chronik` in the name RELEASE-chronik, or that whole name. The chart refuses to change them later.
 nameOverride: ""
 fullnameOverride: ""
-# In a parent chart: whether an upgrade may add this cluster to a release that has another. The chart cannot tell that from a
-# changed alias, which would replace the other cluster with an empty one.
-besideOtherClusters: false
+# In a parent chart: this cluster's name, if an upgrade is to add it to a release that has another. The chart cannot otherwise tell
+# that from a changed alias, which would replace a cluster with an empty one.
+addedCluster: ""
 
 image:
   # No public registry has the image. This is its name in the archive that core/deploy/package writes.

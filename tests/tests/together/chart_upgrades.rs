@@ -43,6 +43,12 @@ impl<'a> Release<'a> {
         format!("helm rollback chronik {revision} -n {}", self.namespace)
     }
 
+    fn newest_revision(&self) -> u32 {
+        let history =
+            self.kubernetes.run(&format!("helm history chronik -n {} --max 1 -o json", self.namespace));
+        serde_json::from_str::<Value>(&history).unwrap()[0]["revision"].as_u64().unwrap() as u32
+    }
+
     fn objects(&self, kind: &str) -> Vec<Value> {
         self.kubernetes.objects(self.namespace, kind)
     }
@@ -94,8 +100,9 @@ fn no_helm_command_stops_a_cluster() {
             "clusterDomain cannot change",
         );
         check_failed_growth_keeps_what_its_pods_need(&release);
+        let deployed = release.newest_revision();
         check_failed_upgrade_deletes_nothing(&release);
-        check_failed_enlargement_keeps_the_pods(&release);
+        check_failed_enlargement_keeps_the_pods(&release, deployed);
         check_upgrades_without_the_stateful_set(&release);
         for flags in ["--set nameOverride=bus", "--set fullnameOverride=bus"] {
             kubernetes.assert_fails(&release.upgrade(flags), "with an empty one");
@@ -178,8 +185,7 @@ fn check_failed_growth_keeps_what_its_pods_need(release: &Release) {
     let growth = release
         .upgrade("--set replicas=5 --set-json 'removedNodes=[]' --wait --timeout 2s --cleanup-on-fail");
     kubernetes.assert_fails(&growth, "UPGRADE FAILED");
-    let history = kubernetes.run(&format!("helm history chronik -n {} --max 1 -o json", release.namespace));
-    let failed = serde_json::from_str::<Value>(&history).unwrap()[0]["revision"].as_u64().unwrap() as u32;
+    let failed = release.newest_revision();
     release.wait_for_pods(5);
     assert!(release.node_file(5).contains("Node 5"));
     kubernetes.assert_fails(&release.rollback(failed - 1), "no-rollback-to-fewer-than-4-nodes");
@@ -193,7 +199,7 @@ fn check_failed_upgrade_deletes_nothing(release: &Release) {
     assert_eq!(release.objects("configmaps"), before);
 }
 
-fn check_failed_enlargement_keeps_the_pods(release: &Release) {
+fn check_failed_enlargement_keeps_the_pods(release: &Release, deployed: u32) {
     let (kubernetes, namespace) = (release.kubernetes, release.namespace);
     // A rollout would replace only the last pod, because none is ready.
     let uids =
@@ -208,6 +214,9 @@ fn check_failed_enlargement_keeps_the_pods(release: &Release) {
         "200Gi"
     );
     kubernetes.run(&enlargement);
+    let newest = release.newest_revision();
+    kubernetes.assert_fails(&release.rollback(deployed), "other-ports-or-storage");
+    kubernetes.run(&release.rollback(newest));
     assert_eq!(uids(), before);
 }
 
@@ -240,8 +249,26 @@ fn check_external_addresses_stay_open(
         assert_eq!(open_offsets(), [1, 2, 3, 4, 5].into(), "{line}");
     }
 
+    let taken = first_port + 20;
+    kubernetes.run(&format!(
+        "kubectl -n default create service nodeport other-{taken} --tcp=80 --node-port={taken}"
+    ));
+    let spec = release.spec();
+    // A port of another application, two swapped ones, and one outside the range.
+    for offsets in [[1, 2, 20, 4, 5], [2, 1, 3, 4, 5], [1, 2, 3, 4, 5_000]] {
+        kubernetes.assert_fails(&release.upgrade(&nodes(&offsets)), "-new-port");
+        assert_eq!((release.spec(), open_offsets()), (spec.clone(), [1, 2, 3, 4, 5].into()));
+    }
+    // The first port is free, and then goes to another node.
+    kubernetes.assert_fails(&release.upgrade(&nodes(&[14, 2, 20, 4, 5])), "chronik-3-new-port");
     let new_ports = release.upgrade(&nodes(&[11, 2, 3, 14, 5]));
     kubernetes.run(&new_ports);
+    assert_eq!(open_offsets(), [1, 11, 2, 3, 4, 14, 5].into());
+    let newest = release.newest_revision();
+    for revision in [2, 3] {
+        kubernetes.assert_fails(&release.rollback(revision), "other-ports-or-storage");
+    }
+    kubernetes.run(&release.rollback(newest));
     assert_eq!(open_offsets(), [1, 11, 2, 3, 4, 14, 5].into());
     kubernetes.run(&format!("kubectl -n {namespace} delete pod chronik-1"));
     release.wait_for_pods(5);
@@ -269,7 +296,8 @@ fn check_two_clusters_as_dependencies(kubernetes: &Kubernetes) {
     let second = format!("helm upgrade shop shop {values},events.enabled=true");
     // The second cluster cannot tell this from a new alias of the first.
     kubernetes.assert_fails(&second, "already has the cluster shop-orders");
-    kubernetes.run(&format!("{second},events.besideOtherClusters=true"));
+    kubernetes.assert_fails(&format!("{second},events.addedCluster=former-name"), "set addedCluster=events");
+    kubernetes.run(&format!("{second},events.addedCluster=events"));
     let sets = kubernetes.objects("default", "statefulsets");
     assert_eq!(
         Vec::from_iter(sets.iter().map(|set| text(&set["metadata"]["name"]))),

@@ -114,7 +114,7 @@ fn volumes_are_replaced_enlarged_recovered_and_kept_as_documented() {
     release.run(INSTALL);
     release.assert_intact(&["five"]);
     release.run(uninstall);
-    release.run(documented("kubectl delete pvc,configmap --selector app.kubernetes.io/instance=chronik,app.kubernetes.io/name=chronik"));
+    release.run(documented("kubectl delete pvc,configmap,service --selector app.kubernetes.io/instance=chronik,app.kubernetes.io/name=chronik"));
     assert_eq!(kubernetes.objects("default", "pvc,configmaps"), Vec::<serde_json::Value>::new());
 }
 

@@ -103,3 +103,16 @@ size={{ .Values.storage.size }},className={{ .Values.storage.className }}
 meta.helm.sh/release-name: {{ .Release.Name | quote }}
 meta.helm.sh/release-namespace: {{ .Release.Namespace | quote }}
 {{- end }}
+
+{{/* The end of the names in rollback-guard.yaml. It changes with the values that no rollback may change. */}}
+{{- define "chronik.guardSuffix" -}}
+{{- $values := list (include "chronik.storage" .) }}
+{{- range .Values.external.enabled | ternary .Values.external.nodes list }}
+{{- $values = append $values (printf "%s:%d" $.Values.external.type (int .port)) }}
+{{- end -}}
+-nodes-or-other-ports-or-storage-{{ toJson $values | sha256sum | trunc 10 }}
+{{- end }}
+
+{{- define "chronik.guardName" -}}
+{{ include "chronik.name" .root }}-no-rollback-to-fewer-than-{{ .id }}{{ include "chronik.guardSuffix" .root }}
+{{- end }}

@@ -24,6 +24,7 @@ metadata:
   namespace: {{ .root.Release.Namespace | quote }}
   annotations:
     helm.sh/hook: {{ .event }}
+    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   clusterIP: None
@@ -35,11 +36,38 @@ spec:
 {{- $annotations := deepCopy ($node.annotations | default dict) }}
 {{- $isAdded := and $isRunning (not $live) }}
 {{- if $isAdded }}
-{{- $_ := merge $annotations (dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-weight" "4") (include "chronik.owner" $ | fromYaml) }}
+{{- $_ := merge $annotations (dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-weight" "3") (include "chronik.owner" $ | fromYaml) }}
 {{- end }}
 {{- if or $isAdded (dig "metadata" "annotations" "chronik/added-by-hook" "" $live) }}
 {{- $_ := merge $annotations (dict "chronik/added-by-hook" "true" "helm.sh/resource-policy" "keep") }}
 {{- include "chronik.deleteService" (dict "root" $ "name" (print $pod "-external") "event" "post-delete") }}
+{{- end }}
+
+{{- /* If Kubernetes refuses a Service, Helm still restarts the pods with its port. A hook therefore tries a new port first. */}}
+{{- $isNodePort := eq $type "NodePort" }}
+{{- $livePorts := list }}
+{{- range dig "spec" "ports" list $live }}
+{{- $livePorts = append $livePorts ($isNodePort | ternary .nodePort .port | int) }}
+{{- end }}
+{{- if and $isRunning $live (not (has (int $node.port) $livePorts)) }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $pod }}-new-port
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "chronik.labels" $ | nindent 4 }}
+  annotations:
+    {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+    {{- merge $hook ($node.annotations | default dict) | toYaml | nindent 4 }}
+spec:
+  type: {{ $isNodePort | ternary "NodePort" "ClusterIP" }}
+  ports:
+    - port: {{ int $node.port }}
+      {{- if $isNodePort }}
+      nodePort: {{ int $node.port }}
+      {{- end }}
 {{- end }}
 
 {{- /* A pod advertises its old port until the rollout reaches it, so that one stays open until the next upgrade. */}}
@@ -49,7 +77,7 @@ spec:
 {{- if eq .name "node-files" }}
 {{- $file := dig "data" (printf "node-%d.toml" (add1 $index)) "" (lookup "v1" "ConfigMap" $.Release.Namespace .configMap.name) }}
 {{- $advertised := regexFind "\\[listeners.EXTERNAL\\]\nbind = .*\nadvertise = \".*:[0-9]+" $file | regexFind "[0-9]+$" | atoi }}
-{{- if and $advertised (not (has $advertised (eq $type "NodePort" | ternary $ports (list (int $node.port))))) }}
+{{- if and $advertised (not (has $advertised ($isNodePort | ternary $ports (list (int $node.port))))) }}
 {{- $_ := set $served "previous" $advertised }}
 {{- end }}
 {{- end }}
@@ -78,7 +106,7 @@ spec:
     - name: {{ $portName }}
       port: {{ $port }}
       targetPort: external
-      {{- if eq $type "NodePort" }}
+      {{- if $isNodePort }}
       nodePort: {{ $port }}
       {{- end }}
     {{- end }}
@@ -90,6 +118,9 @@ spec:
 {{- $id := .metadata.name | trimPrefix (print $name "-") | trimSuffix "-external" | atoi }}
 {{- if and $isOurs (gt $id (len $nodes)) (dig "metadata" "annotations" "chronik/added-by-hook" "" .) }}
 {{- include "chronik.deleteService" (dict "root" $ "name" .metadata.name "event" "post-upgrade,post-delete") }}
+{{- else if regexMatch (printf "^%s-[0-9]+-new-port$" (regexQuoteMeta $name)) .metadata.name }}
+{{- /* It has outlasted an upgrade that failed at another node's port. */}}
+{{- include "chronik.deleteService" (dict "root" $ "name" .metadata.name "event" "pre-upgrade") }}
 {{- end }}
 {{- end }}
 {{- end }}

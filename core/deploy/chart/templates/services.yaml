@@ -26,6 +26,8 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "chronik.labels" . | nindent 4 }}
+  annotations:
+    chronik/rollback-guard: {{ include "chronik.guardName" (dict "root" . "id" (add1 .Values.replicas)) }}
 spec:
   selector:
     {{- include "chronik.selector" . | nindent 4 }}

@@ -90,8 +90,8 @@
 {{- $isCluster := and $isOurs (hasSuffix "-nodes" .metadata.name) (eq (toString $portNames) "[kafka raft admin]") }}
 {{- if and $isCluster $isThisChart }}
 {{- fail (printf "this upgrade would replace the cluster %s with an empty one named %s: restore nameOverride and fullnameOverride" $other $name) }}
-{{- else if and $isCluster (not $.Values.besideOtherClusters) }}
-{{- fail (printf "this upgrade would create an empty cluster named %s, and this release already has the cluster %s: if the alias of that one has changed, restore it. If both are to run, set besideOtherClusters=true for the new one" $name $other) }}
+{{- else if and $isCluster (ne (toString $.Values.addedCluster) $name) }}
+{{- fail (printf "this upgrade would create an empty cluster named %s, and this release already has the cluster %s: if the alias of that one has changed, restore it. If both are to run, set addedCluster=%s for the new one" $name $other $name) }}
 {{- end }}
 {{- end }}
 {{- end }}
