@@ -75,7 +75,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    NoController "no_controller" Critical "start or reconnect a majority of the voters of the metadata quorum, and, if those have restarted, of all nodes",
+    NoController "no_controller" Critical "start or reconnect a majority of the voters of the metadata quorum; `cluster health` names the missing nodes",
     ShardUnresponsive "shard_unresponsive" Critical "check the node's CPU and disk, and restart it if this lasts",
     DiskStalled "disk_stalled" Critical "check the disk and the kernel log",
     DiskFull "disk_full" Critical "delete records or topics, lower their retention, or add space",
@@ -115,6 +115,8 @@ kinds! {
     QuorumAtRisk "quorum_at_risk" Warning "start or replace the nodes that are down, or add nodes",
     #[doc(hidden)]
     MoveStalled "move_stalled" Warning "run `cluster status`, which lists the moves",
+    #[doc(hidden)]
+    CatchUpThrottled "catch_up_throttled" Warning "raise the throttle's rate, or remove leader.replication.throttled.replicas and follower.replication.throttled.replicas from the topic",
     #[doc(hidden)]
     PeerConnectionsLow "peer_connections_low" Warning "raise the open file limit of this node, and restart it",
     Reassigning "reassigning" Warning "wait until the reassignment is complete",

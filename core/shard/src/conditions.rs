@@ -153,6 +153,13 @@ impl Shard {
                     "replicas that are being moved to this node are voters, but not in sync",
                 );
             }
+            if self.replication.throttles_catch_up(context, partition) {
+                add(
+                    Kind::CatchUpThrottled,
+                    group,
+                    "partitions have a replica that is out of sync, and a replication throttle of this node applies to it",
+                );
+            }
             if lacks_store && partition.depends_on_store() && partition.local_start() > partition.log_start {
                 add(
                     Kind::StoreMissing,

@@ -176,6 +176,23 @@ impl Replication {
         })
     }
 
+    /// Returns whether an operator's throttle on this node slows down a replica that is not being added. A reassignment has its own report.
+    pub(crate) fn throttles_catch_up(&self, context: &ShardContext, partition: &Partition) -> bool {
+        let group = partition.group;
+        let is_assigned = |peer: PeerId| {
+            context
+                .partition_view(group)
+                .is_some_and(|view| view.adding.iter().all(|added| added.peer != peer))
+        };
+        let mut members = self.throttle.members.range((group, PeerId(0))..=(group, PeerId(u64::MAX)));
+        let is_sender = members.any(|((_, peer), _)| is_assigned(*peer))
+            && self.configured_send_rate(context, partition).is_some();
+        is_sender
+            || context.config.follower_replication_throttled_rate.is_some()
+                && self.is_follower_throttled(context, group)
+                && context.driver.state(group).is_some_and(|state| is_assigned(state.peer))
+    }
+
     /// Returns whether `replicas` includes this node's replica of the partition.
     fn is_in_throttled_replicas(
         &self,

@@ -175,10 +175,19 @@ fn replica_that_is_in_sync_or_needed_for_quorum_is_not_throttled() {
         let before_ms = cluster.now.mono_ms;
         produce_backlog(&mut cluster, leader, group);
         assert!(cluster.now.mono_ms - before_ms < 2_000, "{side}: in-sync replicas are not throttled");
+        let is_reported = |cluster: &Cluster, node: i32| {
+            cluster[node]
+                .shard
+                .conditions()
+                .iter()
+                .any(|one| one.is(chronik_core_health::Kind::CatchUpThrottled))
+        };
+        assert!(!(1..=3).any(|node| is_reported(&cluster, node)), "{side}");
         cluster.kill(lagging_node, true);
         produce_backlog(&mut cluster, leader, group);
         cluster.restart(lagging_node);
         cluster.advance(3_000);
+        assert!(is_reported(&cluster, if side == "leader" { leader } else { lagging_node }), "{side}");
         let leader_high_watermark = cluster.high_watermark(leader, group);
         let high_watermark = cluster.high_watermark(lagging_node, group);
         assert!(

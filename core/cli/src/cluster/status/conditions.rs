@@ -189,6 +189,7 @@ pub(in crate::cluster) fn warnings(node_conditions: &NodeConditions) -> impl Ite
         Kind::RegistryProblem,
         Kind::QuorumAtRisk,
         Kind::MoveStalled,
+        Kind::CatchUpThrottled,
         Kind::PeerConnectionsLow,
     ];
     let all = node_conditions.iter().flat_map(|(_, conditions)| conditions).flat_map(Conditions::iter);
