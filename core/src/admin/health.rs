@@ -127,7 +127,7 @@ fn readiness(state: &State, replies: Option<&Replies>) -> Health {
     health.conditions = conditions(state, view, replies);
     let replaced = Vec::from_iter(health.conditions.iter().filter(|one| one.is(Kind::DirectoryReplaced)));
     // The general reason may advise a recovery, which would give up intact records.
-    reasons.extend(no_leader_reason(&snapshot, replies).filter(|_| replaced.is_empty()));
+    reasons.extend(no_leader_reason(state, &snapshot, replies).filter(|_| replaced.is_empty()));
     reasons.extend(replaced.into_iter().map(Condition::to_string));
     if state.is_reserve_too_large.load(Ordering::Acquire)
         && health.conditions.iter().any(|one| one.is(Kind::DiskFull))
@@ -206,7 +206,7 @@ fn catching_up_reason(
 
 /// Returns a reason if the metadata quorum has no leader. Metadata cannot be changed in that state, although
 /// clients that only produce and consume may not notice.
-fn no_leader_reason(snapshot: &Snapshot, replies: &Replies) -> Option<String> {
+fn no_leader_reason(state: &State, snapshot: &Snapshot, replies: &Replies) -> Option<String> {
     let Some(metadata) = super::cluster::metadata_report(replies) else {
         return snapshot.controller.is_none().then(|| "the metadata quorum has no leader".to_owned());
     };
@@ -232,12 +232,24 @@ fn no_leader_reason(snapshot: &Snapshot, replies: &Replies) -> Option<String> {
                      --unsafe)",
                     unreachable_nodes.join(", ")
                 ),
-                false => {
-                    "the metadata quorum has no leader: an election is pending or in progress".to_owned()
-                }
+                false => pending_election_reason(state, snapshot),
             })
         }
     }
+}
+
+fn pending_election_reason(state: &State, snapshot: &Snapshot) -> String {
+    let acceptances = state.acceptances.get().filter(|_| !state.accepts_clients());
+    let awaited = acceptances.map(|all| all.awaited_nodes(snapshot)).unwrap_or_default();
+    if awaited.is_empty() {
+        return "the metadata quorum has no leader: an election is pending or in progress".to_owned();
+    }
+    format!(
+        "the metadata quorum has no leader: restarted voters elect one only if all voters or most nodes are up, and these are \
+         unreachable or lack their data directories: {}; start them (if their disks are lost, run chronik-server cluster \
+         recover-quorum --unsafe)",
+        Vec::from_iter(awaited.iter().map(NodeId::to_string)).join(", ")
+    )
 }
 
 fn unreachable_brokers(snapshot: &Snapshot, metadata: &MetadataReport) -> Vec<NodeId> {

@@ -70,6 +70,7 @@ use crate::client_metrics::ClientMetrics;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::runtime::directory_watch::DirectoryWatch;
+use crate::runtime::peers::Acceptances;
 use crate::runtime::pump::MailboxItem;
 
 /// Maximum size of a request head (the request line and the headers), in bytes.
@@ -121,6 +122,7 @@ struct State {
     /// Empty until the shards run.
     view: OnceLock<NodeView>,
     directories: OnceLock<DirectoryWatch>,
+    acceptances: OnceLock<Arc<Acceptances>>,
     /// Whether client connections are accepted.
     is_accepting_clients: AtomicBool,
     /// The time since which they are accepted.
@@ -139,6 +141,7 @@ impl State {
             endpoint_security,
             view: OnceLock::new(),
             directories: OnceLock::new(),
+            acceptances: OnceLock::new(),
             is_accepting_clients: AtomicBool::new(false),
             accepting_since_ms: OnceLock::new(),
             catch_up: Mutex::default(),
@@ -238,6 +241,11 @@ impl AdminEndpoint {
     /// Makes the health reports check the node's directories. Only the first call counts.
     pub(crate) fn set_directories(&self, directories: DirectoryWatch) {
         _ = self.state.directories.set(directories);
+    }
+
+    /// Lets the health reports name the nodes for which an election waits. Only the first call counts.
+    pub(crate) fn set_acceptances(&self, acceptances: Arc<Acceptances>) {
+        _ = self.state.acceptances.set(acceptances);
     }
 
     /// Makes the node unready while its disk is full, so that a rolling restart spreads such a setting no further.

@@ -105,6 +105,7 @@ fn serve(config: &ServerConfig, mut opened: OpenedNode) -> Result<(), StartError
     let OpenedNode { admin, console, registry, registry_port, local_admin_sockets, disk, metrics, .. } =
         opened;
     admin.set_directories(shared.directories.clone());
+    network.iter().for_each(|network| admin.set_acceptances(network.acceptances.clone()));
     if config.disk_reserve.is_some_and(|bytes| bytes >= disk_budget::file_system_bytes(&config.data_dir)) {
         admin.set_reserve_too_large();
     }

@@ -118,7 +118,7 @@ impl ControllerHost {
         tracing::warn!(
             cannot_be_reached = unreachable_nodes,
             "the metadata quorum has no leader; clients are accepted once a majority of its voters can reach \
-             each other"
+             each other and have elected one; `cluster health` says what they wait for"
         );
         let mut conditions = Conditions::default();
         self.add_replaced_directories(context, &mut conditions);

@@ -19,6 +19,7 @@
 
 pub(crate) use members::address;
 pub(crate) use presence::NodeProbe;
+pub(crate) use vote_gate::Acceptances;
 
 mod admission;
 mod congestion;
@@ -102,6 +103,7 @@ pub struct PeerNetwork {
     next_congestion_log_ms: AtomicU64,
     /// The console's requests to other nodes.
     pending_relays: relay::PendingRelays,
+    pub(crate) acceptances: Arc<Acceptances>,
 }
 
 impl PeerNetwork {
@@ -137,6 +139,7 @@ impl PeerNetwork {
             is_malformed_logged: AtomicBool::new(false),
             next_congestion_log_ms: AtomicU64::new(0),
             pending_relays: relay::PendingRelays::default(),
+            acceptances: Arc::default(),
         })
     }
 
@@ -302,7 +305,11 @@ impl Peers {
         let messages = self.vote_gate.borrow_mut().pass(
             messages,
             || self.is_accepted(),
-            || vote_gate::may_elect_controller(&self.router.snapshot(), |node| self.has_accepted(node)),
+            || {
+                self.network
+                    .as_ref()
+                    .is_none_or(|all| all.acceptances.awaited_nodes(&self.router.snapshot()).is_empty())
+            },
             |node| self.is_registered(node),
         );
         if messages.is_empty() {
@@ -360,7 +367,9 @@ impl Peers {
     /// Returns whether this process is registered, or is a majority together with the nodes that have accepted this shard.
     fn is_accepted(&self) -> bool {
         let Some(network) = &self.network else { return true };
-        let (snapshot, has_accepted) = (self.router.snapshot(), |node| self.has_accepted(node));
+        let (snapshot, connected) = (self.router.snapshot(), self.connected.borrow());
+        let has_accepted =
+            |node| vote_gate::has_accepted(&snapshot, node, connected.get(&node).map(|peer| peer.directory));
         let accepting_count = || snapshot.brokers.keys().filter(|node| has_accepted(**node)).count();
         // Metadata that is still being rebuilt may not list this node yet.
         snapshot.brokers.get(&network.node).is_some_and(|own| {
@@ -369,15 +378,6 @@ impl Peers {
                 || 2 * accepting_count() > snapshot.brokers.len()
                     && snapshot.is_majority_of_voters(has_accepted)
         })
-    }
-
-    /// Returns whether a node is this one, or has accepted this shard's connection. One on an empty directory does not count,
-    /// because it knows of no start, and accepts every copy.
-    fn has_accepted(&self, node: NodeId) -> bool {
-        let snapshot = self.router.snapshot();
-        let directory = snapshot.brokers.get(&node).map(|broker| broker.directory);
-        node == snapshot.node
-            || self.connected.borrow().get(&node).is_some_and(|peer| Some(peer.directory) == directory)
     }
 
     /// Returns whether the connected process of a node is the registered one. An older release always counts as that,
@@ -465,7 +465,7 @@ impl Peers {
             let is_kept = addresses.contains_key(node);
             if !is_kept {
                 outgoing.link.stop();
-                self.connected.borrow_mut().remove(node);
+                self.set_connected(*node, None);
             }
             is_kept
         });
@@ -487,6 +487,16 @@ impl Peers {
                     );
                 }
             }
+        }
+    }
+
+    fn set_connected(&self, node: NodeId, peer: Option<&PeerInfo>) {
+        match peer {
+            Some(peer) => self.connected.borrow_mut().insert(node, peer.clone()),
+            None => self.connected.borrow_mut().remove(&node),
+        };
+        if let Some(network) = self.network.as_ref().filter(|_| self.shard == ShardId(0)) {
+            network.acceptances.set(node, peer.map(|peer| peer.directory));
         }
     }
 
@@ -582,7 +592,7 @@ impl Peers {
         let on_event = move |event| {
             let Some(peers) = peers.upgrade() else { return };
             if matches!(event, LinkEvent::Down { .. }) {
-                peers.connected.borrow_mut().remove(&node);
+                peers.set_connected(node, None);
                 peers.forget_advertised_address(node);
                 if reported.get() == ReportedState::Up {
                     peers.disconnected_at_ms.borrow_mut().insert(node, clock::monotonic_ms());
@@ -594,7 +604,7 @@ impl Peers {
                 peers.check_admission(node, &event);
             }
             if let LinkEvent::Up(peer) = &event {
-                peers.connected.borrow_mut().insert(node, peer.clone());
+                peers.set_connected(node, Some(peer));
                 peers.router.send(peers.shard, Message::Event(Event::NodeShards(node, peer.shard_count)));
             }
             let older_version = match &event {

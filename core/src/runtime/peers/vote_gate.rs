@@ -6,12 +6,14 @@
 //!
 //! Invariant: until a majority of the nodes has accepted this process, its votes and its requests for votes go only to
 //! registered processes. The others get the newest one of each Raft group afterwards, which Raft takes for a delay. For the
-//! metadata quorum, the nodes that the cluster has given up do not count.
+//! metadata quorum, all its voters are enough too, and observers without replicas are not missed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
 
 use chronik_raft::eraftpb::MessageType;
 use chronik_wal::types::{NodeId, RaftGroupId};
+use uuid::Uuid;
 
 use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::shard::message::{PeerMessage, PeerOut};
@@ -33,23 +35,51 @@ fn election_of(message: &PeerMessage) -> Option<RaftGroupId> {
     is_election.then_some(*group)
 }
 
-/// Returns whether enough nodes have accepted this process for it to take part in electing an active controller.
-pub(super) fn may_elect_controller(snapshot: &Snapshot, has_accepted: impl Fn(NodeId) -> bool) -> bool {
-    let voters = BTreeSet::from_iter(snapshot.voters());
+/// Returns the nodes of which some have yet to accept this process before it takes part in electing an active controller.
+fn awaited_nodes(snapshot: &Snapshot, has_accepted: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    let mut counted = BTreeSet::from_iter(snapshot.voters());
     // Without observers, the election itself needs a majority of all nodes.
-    if !snapshot.brokers.contains_key(&snapshot.node)
-        || snapshot.brokers.keys().all(|node| voters.contains(node))
+    let has_observers = snapshot.brokers.keys().any(|node| !counted.contains(node));
+    if !has_observers
+        || !snapshot.brokers.contains_key(&snapshot.node)
+        || counted.iter().all(|node| has_accepted(*node))
     {
-        return true;
+        return Vec::new();
     }
-    let mut counted = BTreeSet::new();
+    // No metadata says which nodes are down. One that has been for long has lost its replicas.
     counted
         .extend(snapshot.topics.values().flat_map(|topic| &topic.partitions).flat_map(PartitionView::nodes));
-    // A copy from a stop of the whole cluster has most nodes as fenced, so only the loss of its replicas shows that one is gone.
-    let has_partitions = !counted.is_empty();
-    let is_gone = |node: &NodeId| has_partitions && snapshot.fenced.contains(node) && !has_accepted(*node);
-    counted.extend(snapshot.brokers.keys().filter(|node| !is_gone(node)));
-    2 * counted.iter().filter(|node| has_accepted(**node)).count() > counted.len()
+    let has_topics = snapshot.topics.values().next().is_some();
+    counted.extend(snapshot.brokers.keys().filter(|node| !has_topics || has_accepted(**node)));
+    let awaited = Vec::from_iter(counted.iter().copied().filter(|node| !has_accepted(*node)));
+    if 2 * awaited.len() < counted.len() { Vec::new() } else { awaited }
+}
+
+/// The data directories of the nodes that have accepted the connections of shard 0. Shared with the admin endpoint.
+#[derive(Debug, Default)]
+pub(crate) struct Acceptances(Mutex<BTreeMap<NodeId, Uuid>>);
+
+impl Acceptances {
+    pub(super) fn set(&self, node: NodeId, directory: Option<Uuid>) {
+        let mut directories = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match directory {
+            Some(directory) => directories.insert(node, directory),
+            None => directories.remove(&node),
+        };
+    }
+
+    /// Returns the nodes for which the votes of the metadata quorum wait, if this process is not registered yet.
+    pub(crate) fn awaited_nodes(&self, snapshot: &Snapshot) -> Vec<NodeId> {
+        let directories = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        awaited_nodes(snapshot, |node| has_accepted(snapshot, node, directories.get(&node).copied()))
+    }
+}
+
+/// Returns whether a node is this one, or is connected with its registered directory. One on an empty directory knows of no start,
+/// and accepts every copy.
+pub(super) fn has_accepted(snapshot: &Snapshot, node: NodeId, connected: Option<Uuid>) -> bool {
+    node == snapshot.node
+        || snapshot.brokers.get(&node).is_some_and(|broker| Some(broker.directory) == connected)
 }
 
 impl VoteGate {
@@ -88,8 +118,6 @@ impl VoteGate {
 mod tests {
     use chronik_raft::eraftpb::Message;
 
-    use uuid::Uuid;
-
     use super::*;
     use crate::metadata::command::{Command, PartitionAssignment, Replica};
     use crate::metadata::snapshot::SnapshotBuilder;
@@ -124,7 +152,7 @@ mod tests {
     }
 
     /// Returns the metadata of node 1 of five, whose only partition is on the `hosts`.
-    fn metadata(voters: &[i32], hosts: &[i32], fenced: &[i32], unregistered: &[i32]) -> Snapshot {
+    fn metadata(voters: &[i32], hosts: &[i32], unregistered: &[i32]) -> Snapshot {
         let mut commands = Vec::from_iter((1..=5).map(|node| Command::RegisterBroker {
             node: NodeId(node),
             directory: Uuid::from_u128(node as u128),
@@ -147,23 +175,26 @@ mod tests {
             (MetadataState::default(), SnapshotBuilder::new(NodeId(1), 1, BTreeMap::new()));
         commands.iter().for_each(|command| builder.apply(&state.apply(command).unwrap(), &state));
         builder.set_voters(voters.iter().copied().map(NodeId).collect());
-        fenced.iter().for_each(|node| builder.set_broker_reachable(NodeId(*node), false));
         builder.current().clone()
     }
 
     #[test]
-    fn two_of_three_voters_elect_a_controller_only_if_the_other_nodes_are_gone() {
+    fn two_of_three_voters_elect_a_controller_only_if_most_nodes_with_replicas_are_up() {
         let voters = [1, 2, 3];
         for (case, snapshot, expected) in [
-            ("all nodes vote", metadata(&[], &[3, 4, 5], &[], &[]), true),
-            ("the others were up", metadata(&voters, &[1, 2], &[], &[]), false),
-            ("they have replicas", metadata(&voters, &[3, 4, 5], &[3, 4, 5], &[]), false),
-            ("no node has replicas", metadata(&voters, &[], &[3, 4, 5], &[]), false),
-            ("unregistered ones have replicas", metadata(&voters, &[1, 4, 5], &[3], &[5]), false),
-            ("their replicas were rebuilt", metadata(&voters, &[1, 2, 3], &[3, 4, 5], &[]), true),
+            ("all nodes vote", metadata(&[], &[3, 4, 5], &[]), &[][..]),
+            ("the others have replicas", metadata(&voters, &[3, 4, 5], &[]), &[3, 4, 5]),
+            ("no node has replicas", metadata(&voters, &[], &[]), &[3, 4, 5]),
+            ("an unregistered one has replicas", metadata(&voters, &[1, 2, 5], &[5]), &[3, 5]),
+            ("their replicas were rebuilt", metadata(&voters, &[1, 2, 3], &[]), &[]),
         ] {
-            assert_eq!(may_elect_controller(&snapshot, |node| node.0 <= 2), expected, "{case}");
-            assert!(may_elect_controller(&snapshot, |node| node.0 <= 3), "{case}");
+            let awaited = |up: &[i32]| {
+                Vec::from_iter(
+                    awaited_nodes(&snapshot, |node| up.contains(&node.0)).iter().map(|node| node.0),
+                )
+            };
+            assert_eq!(awaited(&[1, 2]), expected, "{case}");
+            assert!(awaited(&voters).is_empty() && awaited(&[1, 2, 4]).is_empty(), "{case}");
         }
     }
 }

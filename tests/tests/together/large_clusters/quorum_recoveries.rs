@@ -210,7 +210,8 @@ fn an_outdated_copy_elects_no_controller_with_a_voter_that_has_missed_its_start(
 
     [copied, behind].into_iter().for_each(|node| cluster.spawn(node));
     let lacks_controller = |cluster: &Cluster| {
-        cluster.health(behind).is_some_and(|health| health.body.to_string().contains("no_controller"))
+        let reasons = cluster.health(behind).map(|health| health.reasons().concat());
+        reasons.is_some_and(|text| text.contains("lack their data directories: 1, 2, 3; start them"))
     };
     cluster.wait("the two run without a controller", FORMATION_TIMEOUT, |cluster| lacks_controller(cluster));
     std::thread::sleep(Duration::from_secs(5));
@@ -221,5 +222,26 @@ fn an_outdated_copy_elects_no_controller_with_a_voter_that_has_missed_its_start(
     fs::rename(&disk, cluster.data_dir(copied)).unwrap();
     cluster.spawn(copied);
     cluster.wait_healthy(FORMATION_TIMEOUT);
+    assert_eq!(cluster.readable("t"), 10);
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn the_survivors_of_most_nodes_elect_a_controller_after_a_restart() {
+    let _machine = lock::machine_shared();
+    let mut cluster = Cluster::start_with("restarted-survivors", options(7, &[]));
+    cluster.create_on_nodes("t", &[&[5, 6, 7]], &[]);
+    cluster.fill("t", 0, 10, 100);
+    for (dead, expected) in [([1, 2], &[3, 4, 5, 6, 7][..]), ([3, 4], &[5, 6, 7])] {
+        dead.into_iter().for_each(|node| cluster.kill(node));
+        wait_for_voters(&mut cluster, expected);
+    }
+    for survivors in [&[5, 6, 7][..], &[5, 6]] {
+        kill_at_once(&mut cluster, &[5, 6, 7]);
+        survivors.iter().for_each(|node| cluster.spawn(*node));
+        survivors.iter().for_each(|node| _ = cluster.wait_responding(*node, FORMATION_TIMEOUT));
+    }
+    cluster
+        .wait("the records are served", FORMATION_TIMEOUT, |cluster| cluster.agreed_leaders("t").is_some());
     assert_eq!(cluster.readable("t"), 10);
 }
